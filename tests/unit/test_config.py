@@ -42,7 +42,7 @@ def test_malformed_address_is_refused(text: str) -> None:
         Address.parse(text, 7)
 
 
-def test_flags_override_the_file(tmp_path: Path) -> None:
+def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:
     path = tmp_path / "manager.toml"
     path.write_text('name = "file"\nadvertise = "file.example"\napi_listen = "127.0.0.1:1"\n')
     config = load(path, {"name": "flag", "advertise": None})
@@ -69,18 +69,18 @@ def test_file_paths_are_derived_from_data_dir_and_run_dir() -> None:
     ("advertise", "address"),
     [("::1", "[::1]:7443"), ("[::1]", "[::1]:7443"), ("m.example", "m.example:7443")],
 )
-def test_advertise_accepts_ipv6_address_or_host_name(advertise: str, address: str) -> None:
+def test_advertise_setting_accepts_an_ipv6_address_or_host_name(advertise: str, address: str):
     assert load(None, MINIMAL_SETTINGS | {"advertise": advertise}).api_address == address
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.\x001", "m\udcff"], ids=["nul", "not-utf-8"])
-def test_advertise_with_nul_or_invalid_utf8_is_refused(advertise: str) -> None:
+def test_advertise_setting_with_nul_or_invalid_utf8_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
         load(None, MINIMAL_SETTINGS | {"advertise": advertise})
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.1:7443", "[::1]:1", "a b", "", "https://m"])
-def test_advertise_that_is_not_a_bare_host_is_refused(advertise: str) -> None:
+def test_advertise_setting_that_is_not_a_bare_host_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
         load(None, MINIMAL_SETTINGS | {"advertise": advertise})
 
@@ -174,7 +174,7 @@ def test_backup_command_is_split_like_a_shell_command() -> None:
     assert config.backup_keep == 7
 
 
-def test_unlock_command_needs_program_path_and_excludes_unlock_key_file() -> None:
+def test_unlock_command_needs_a_program_path_and_conflicts_with_unlock_key_file() -> None:
     command = "/bin/key 'm 1'"
     assert load(None, MINIMAL_SETTINGS | {"unlock_command": command}).unlock_command == (
         "/bin/key",

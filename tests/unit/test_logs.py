@@ -58,7 +58,7 @@ EXPECTED = {
 }  # fmt: skip
 
 
-def test_every_event_is_a_line_of_json_without_redacted_values() -> None:
+def test_each_log_event_is_one_json_line_with_secret_values_redacted() -> None:
     written = subprocess.run(
         [sys.executable, "-c", WRITING], capture_output=True, check=True, timeout=60, cwd=ROOT
     ).stderr
@@ -125,7 +125,9 @@ def capture_failure_log(then: str) -> str:
 @pytest.mark.threat("T-18")
 @pytest.mark.parametrize("log_format", ["json", "text"])
 def test_exception_is_logged_without_its_text_and_local_variables(log_format: str) -> None:
-    """This covers Strongroom's and libraries' logs. structlog's defaults would show the value."""
+    """An exception's message or local variables may contain a secret, and structlog prints them by
+    default. Both must be left out of Strongroom's and its libraries' logs.
+    """
     logged = capture_failure_log(AS_SHIPPED.format(log_format=log_format))
     assert "ValueError at <string>:" in logged
     assert "canary-77b0" not in logged

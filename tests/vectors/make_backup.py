@@ -72,7 +72,7 @@ async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
 
 
 def main() -> None:
-    """Write the backup and its keys, under the name of the version."""
+    """Write sample backups and their keys to files named after the given release."""
     (version,) = sys.argv[1:]
     name = f"backup_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:

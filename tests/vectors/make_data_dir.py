@@ -67,7 +67,7 @@ CONFIG = b"listen = 8080\n"
 
 
 class PastClock(Clock):
-    """The machine's clocks, with the calendar set back."""
+    """The system clock, with its wall time set back to a fixed date in the past."""
 
     def __init__(self) -> None:
         self._behind_s = super().now_s() - MADE_AT.timestamp()
@@ -78,7 +78,10 @@ class PastClock(Clock):
 
 
 class StoreFiller:
-    """Fills a store through the manager's operations, and writes an agent's records directly."""
+    """Fills a store with sample data through a manager's operations.
+
+    No agent runs, so the records that an agent would cause are written directly.
+    """
 
     def __init__(self, manager: UnlockedManager) -> None:
         self.cases = manager.cases
@@ -87,13 +90,13 @@ class StoreFiller:
         self.now_s = MADE_AT.timestamp()
 
     def context(self) -> RequestContext:
-        """Return the context for a new request by the first admin."""
+        """Return a new request context whose caller is the cluster's initial admin."""
         identity = SpiffeId(DOMAIN, Kind.OPERATOR, "ada")
         ada = Principal(identity, str(identity), Role.ADMIN)
         return RequestContext(ada, self.entropy.id(), "digest")
 
     async def fill(self) -> None:
-        """Write at least one record of each kind that a young cluster has."""
+        """Write at least one record of each type that a recently created cluster has."""
         cases = self.cases
         for name, values in VALUES.items():
             await cases.secrets.create(self.context(), name, {"team": "x"}, SecretBytes(values[0]))

@@ -1,6 +1,6 @@
-"""Every record in the data directory of every release opens.
+"""Tests that the current code decrypts every record in each release's saved data directory.
 
-A directory is kept for ever once its version is released; `make_data_dir` makes the next one.
+These samples are kept for ever. `make_data_dir` creates the sample for a new release.
 """
 
 from pathlib import Path

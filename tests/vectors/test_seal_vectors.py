@@ -1,6 +1,7 @@
-"""Known answers for the primitives, and stored bytes of every seal format, kept for ever.
+"""Tests cryptographic primitives against published vectors, and decrypts saved samples of every
+encryption format.
 
-A file named `*_v1.json` is never regenerated: when a format changes, a new file joins it.
+Samples such as `*_v1.json` are never regenerated or deleted: a new format gets a new file.
 """
 
 import json
@@ -60,7 +61,7 @@ def test_hkdf_matches_vectors_of_rfc_5869(case: Vector) -> None:
 
 @pytest.mark.parametrize("case", load_cases("nist_aes_256_gcm.json"))
 def test_aes_gcm_matches_nist_vectors(case: Vector, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The vectors give the key itself, so no key is derived for them."""
+    """NIST's vectors specify the AES key directly, so this test bypasses key derivation."""
     monkeypatch.setattr(aead, "derive", lambda key, _salt, _info: key)
     key, nonce = parse_secret(case["key"]), bytes.fromhex(case["nonce"])
     plaintext, associated = bytes.fromhex(case["plaintext"]), bytes.fromhex(case["associated"])
@@ -74,7 +75,7 @@ def test_hmac_matches_vector_of_rfc_4231() -> None:
 
 
 @pytest.mark.parametrize("case", load_cases("rfc9180_hpke_x25519_aes_256_gcm.json"))
-def test_our_hpke_suite_opens_the_message_of_rfc_9180(case: Vector) -> None:
+def test_hpke_decrypts_the_test_vector_of_rfc_9180(case: Vector) -> None:
     # The published message has associated data, which only this entry of the library takes.
     opened = openssl.hpke._decrypt_with_aad(
         aead.HPKE_SUITE,
@@ -86,7 +87,7 @@ def test_our_hpke_suite_opens_the_message_of_rfc_9180(case: Vector) -> None:
     assert opened.hex() == case["plaintext"]
 
 
-def test_hpke_messages_of_format_1_open() -> None:
+def test_saved_hpke_messages_in_format_1_still_decrypt() -> None:
     vector = load("hpke_message_v1.json")
     opened = aead.hpke_open(
         parse_secret(vector["private_key"]),
@@ -98,7 +99,7 @@ def test_hpke_messages_of_format_1_open() -> None:
 
 
 @pytest.mark.parametrize("case", load_cases("sealed_record_v1.json"))
-def test_records_of_format_1_open(case: Vector) -> None:
+def test_saved_records_in_format_1_still_decrypt(case: Vector) -> None:
     keyring = build_keyring(load("sealed_record_v1.json"))
     engine_key = keyring.engine_key(case["kind"], case["id"])
     assert engine_key.hex() == case["engine_key"]
@@ -110,7 +111,7 @@ def test_records_of_format_1_open(case: Vector) -> None:
     assert opened.epoch == case["epoch"]
 
 
-def test_engine_key_of_audit_stream_matches_stored_vector() -> None:
+def test_storage_key_of_an_audit_record_matches_the_saved_vector() -> None:
     vector = load("sealed_record_v1.json")
     stream = vector["stream"]
     key = build_keyring(vector).stream_key(stream["stream"], stream["sequence"])
@@ -118,13 +119,13 @@ def test_engine_key_of_audit_stream_matches_stored_vector() -> None:
 
 
 @pytest.mark.parametrize("store_format", [1, 2])
-def test_keyrings_of_every_format_unwrap(store_format: int) -> None:
+def test_saved_keyrings_in_every_format_still_decrypt(store_format: int) -> None:
     vector = load(f"wrapped_keyring_v{store_format}.json")
     keyring = Keyring.unwrap(parse_secret(vector["root_key"]), bytes.fromhex(vector["wrapped"]))
     assert keyring == build_keyring(vector, store_format)
 
 
-def test_seal_files_of_format_1_open(tmp_path: Path) -> None:
+def test_saved_seal_files_in_format_1_still_decrypt(tmp_path: Path) -> None:
     vector = load("seal_file_v1.json")
     path = tmp_path / "seal"
     path.write_bytes(bytes.fromhex(vector["file"]))
@@ -136,7 +137,9 @@ def test_seal_files_of_format_1_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["seal_file_v2.json", "seal_file_v2_two_root_keys.json"])
-def test_seal_files_of_format_2_open_with_each_key(tmp_path: Path, name: str) -> None:
+def test_saved_seal_files_in_format_2_decrypt_with_each_of_their_unlock_keys(
+    tmp_path: Path, name: str
+):
     vector = load(name)
     path = tmp_path / "seal"
     path.write_bytes(bytes.fromhex(vector["file"]))

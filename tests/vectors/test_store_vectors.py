@@ -1,6 +1,6 @@
-"""Stored bytes of every format of the store, kept for ever.
+"""Tests that saved samples of every store format can still be read.
 
-A file named `*_v1.json` is never regenerated: when a format changes, a new file joins it.
+Samples such as `*_v1.json` are never regenerated or deleted: a new format gets a new file.
 """
 
 import json
@@ -23,7 +23,7 @@ HERE = Path(__file__).parent
 
 
 @pytest.mark.parametrize("key_name", ["unlock_key", "recovery_key"])
-def test_backups_of_format_1_open(key_name: str) -> None:
+def test_saved_backups_in_format_1_still_decrypt(key_name: str) -> None:
     known = json.loads((HERE / "backup_v1.json").read_text())
     text = SecretBytes(known[key_name].encode())
     key = UnlockKey.parse(text) if key_name == "unlock_key" else RecoveryKey.parse(text)
@@ -35,7 +35,7 @@ def test_backups_of_format_1_open(key_name: str) -> None:
     assert verification.audit_record_count == 15
 
 
-def test_unlock_key_opens_its_slot_of_a_backup() -> None:
+def test_saved_backup_can_be_decrypted_with_its_unlock_key() -> None:
     known = json.loads((HERE / "backup_unlock_slot_v1.json").read_text())
     slot = KeySlot(known["key_id"], bytes.fromhex(known["sealed"]))
     key = UnlockKey.parse(SecretBytes(known["unlock_key"].encode()))
@@ -43,8 +43,8 @@ def test_unlock_key_opens_its_slot_of_a_backup() -> None:
     assert root_key == SecretBytes(bytes.fromhex(known["root_key"]))
 
 
-def test_incremental_backups_of_format_2_open() -> None:
-    """A secret was removed and another one created after the whole backup."""
+def test_saved_incremental_backups_in_format_2_still_decrypt() -> None:
+    """The sample incremental backup records one removed secret and one new secret."""
     known = json.loads((HERE / "backup_v2.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
     backup = OpenBackup.open(HERE / "backup_v2_whole.bin", key, HERE / "backup_v2.bin")
@@ -58,7 +58,7 @@ def test_incremental_backups_of_format_2_open() -> None:
     ("name", "store_format"),
     [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5), ("backup_v0_7_0", 6)],
 )
-def test_backups_of_later_store_formats_open(name: str, store_format: int) -> None:
+def test_saved_backups_of_newer_store_formats_still_decrypt(name: str, store_format: int) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
     backup = OpenBackup.open(HERE / f"{name}_whole.bin", key, HERE / f"{name}.bin")
@@ -76,7 +76,7 @@ def test_backups_of_later_store_formats_open(name: str, store_format: int) -> No
     "name",
     ["backup_v1", "backup_v2", "backup_v0_3_0", "backup_v0_4_0", "backup_v0_5_0", "backup_v0_7_0"],
 )
-def test_records_with_keys_are_written_again_byte_for_byte(name: str) -> None:
+def test_saved_records_that_contain_keys_reencode_to_identical_bytes(name: str) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
     backup = OpenBackup.open(
@@ -93,7 +93,7 @@ def test_records_with_keys_are_written_again_byte_for_byte(name: str) -> None:
         assert written == stored or name in {"backup_v1", "backup_v2"}, sealed.kind
 
 
-def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:
+def test_saved_audit_exports_in_format_1_still_decrypt(tmp_path: Path) -> None:
     vector = json.loads((HERE / "audit_export_v1.json").read_text())
     path = tmp_path / "export.links"
     path.write_bytes(bytes.fromhex(vector["file"]))
@@ -105,7 +105,7 @@ def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:
     assert [head.digest.hex() for head in reader.checkpoint.heads] == [vector["digest_of_last"]]
 
 
-def test_audit_export_does_not_open_with_wrong_root_key(tmp_path: Path) -> None:
+def test_audit_export_does_not_decrypt_with_the_wrong_root_key(tmp_path: Path) -> None:
     vector = json.loads((HERE / "audit_export_v1.json").read_text())
     path = tmp_path / "export.links"
     path.write_bytes(bytes.fromhex(vector["file"]))
@@ -113,7 +113,7 @@ def test_audit_export_does_not_open_with_wrong_root_key(tmp_path: Path) -> None:
         list(ExportReader(path, SecretBytes(bytes(32))).read_records())
 
 
-def test_delivery_record_of_format_2_decodes_to_its_receipts() -> None:
+def test_saved_delivery_record_in_format_2_decodes_to_its_delivery_receipts() -> None:
     known = json.loads((HERE / "delivery_record_v2.json").read_text())
     stored = bytes.fromhex(known["record"])
     record = decode(Kind.DELIVERY, stored)

@@ -16,7 +16,9 @@ from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine, build_hello
 
 
-async def test_session_sends_welcome_then_values_then_snapshot(lab: DispatchLab) -> None:
+async def test_manager_sends_a_new_session_a_welcome_then_secret_values_then_a_snapshot(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -25,14 +27,14 @@ async def test_session_sends_welcome_then_values_then_snapshot(lab: DispatchLab)
         assert set(agent.link.values()) == {b"db", b"tls"}
 
 
-async def test_welcome_names_the_active_managers(lab: DispatchLab) -> None:
+async def test_welcome_message_lists_the_active_managers(lab: DispatchLab) -> None:
     async with lab.connect_agent(await lab.join("one")) as agent:
         welcome = await agent.link.next(wire.Welcome)
         assert welcome.managers == ("127.0.0.1:7443",)
         assert welcome.join_addresses == ("127.0.0.1:7444",)
 
 
-async def test_rotation_sends_the_new_version_alone(lab: DispatchLab) -> None:
+async def test_secret_rotation_sends_the_agent_only_the_new_version(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
@@ -47,7 +49,7 @@ async def test_rotation_sends_the_new_version_alone(lab: DispatchLab) -> None:
 
 
 async def test_unacknowledged_value_is_sent_again(lab: DispatchLab) -> None:
-    """The agent may have refused the value, so only an ack proves that the node has it."""
+    """An agent may refuse a secret value, so it counts as delivered only once acknowledged."""
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -88,7 +90,9 @@ async def test_value_is_sent_again_when_a_removed_service_is_recreated(lab: Disp
     assert agent.link.open_values(values) == [b"db"]
 
 
-async def test_resync_gets_a_snapshot_and_only_the_missing_values(lab: DispatchLab) -> None:
+async def test_agent_that_requests_a_resync_gets_a_snapshot_and_only_the_values_it_lacks(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -102,7 +106,7 @@ async def test_resync_gets_a_snapshot_and_only_the_missing_values(lab: DispatchL
 async def test_resync_restarts_a_delivery_in_progress(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """The earlier delivery's barrier may have missed writes that completed before the resync."""
+    """A delivery that began before an agent asked to resync may be based on outdated records."""
     node_id = await lab.deploy_service("db")
     barriers = 0
     async with lab.connect_agent(node_id) as agent:
@@ -154,7 +158,9 @@ async def test_evicted_node_gets_a_wipe_order_and_no_more_values(lab: DispatchLa
     assert lab.presence.connected() == 0
 
 
-async def test_reported_wipe_is_recorded_before_the_connection_is_cut(lab: DispatchLab) -> None:
+async def test_evicted_agents_confirmation_of_wiping_secrets_is_stored_before_disconnecting(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "key")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -170,10 +176,10 @@ async def test_reported_wipe_is_recorded_before_the_connection_is_cut(lab: Dispa
     assert [r.dropped_at for r in receipts if r] == [lab.clock.now_s()] * 2
 
 
-async def test_late_manifest_ack_does_not_confirm_a_wipe(
+async def test_late_ack_of_a_delivery_does_not_count_as_confirming_that_secrets_were_wiped(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The connection stays open until the agent confirms the wipe, or the timeout expires."""
+    """An evicted agent stays connected until it confirms wiping its secrets, or times out."""
     monkeypatch.setattr(sessions, "WIPE_TIMEOUT_S", 2.0)
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
@@ -188,7 +194,7 @@ async def test_late_manifest_ack_does_not_confirm_a_wipe(
 
 
 @pytest.mark.threat("T-10")
-async def test_eviction_in_the_middle_of_a_delivery_stops_it(lab: DispatchLab) -> None:
+async def test_evicting_a_node_stops_its_delivery_in_progress(lab: DispatchLab) -> None:
     names = [f"large-{number}" for number in range(3)]
     node_id = await lab.deploy_service(*names)
     for name in names:
@@ -258,7 +264,7 @@ async def test_rotation_during_a_delivery_sends_only_the_new_version(
 
 
 @pytest.mark.threat("T-09")
-async def test_without_a_quorum_nothing_is_issued_until_it_is_back(
+async def test_no_secret_is_delivered_until_a_lost_quorum_returns(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -281,7 +287,7 @@ async def test_without_a_quorum_nothing_is_issued_until_it_is_back(
 # --- hello ----------------------------------------------------------------------------------------
 
 
-async def test_second_hello_ends_the_session(lab: DispatchLab) -> None:
+async def test_second_hello_message_from_an_agent_ends_its_session(lab: DispatchLab) -> None:
     async with lab.connect_agent(await lab.join("one")) as agent:
         await agent.link.next(wire.Snapshot)
         agent.link.send_as_agent(build_hello())
@@ -336,7 +342,7 @@ async def test_agent_that_saw_a_newer_revision_than_the_store_gets_nothing(
         assert lab.view.nodes[node_id].record.waits is waits
 
 
-async def test_report_of_a_newer_store_incarnation_is_shown_but_blocks_no_others(
+async def test_agent_that_saw_a_later_store_restore_is_reported_and_other_agents_are_served(
     lab: DispatchLab,
 ) -> None:
     node_id, other = await lab.deploy_service("db"), await lab.join("two")
@@ -355,7 +361,7 @@ async def test_report_of_a_newer_store_incarnation_is_shown_but_blocks_no_others
     assert presence.later_incarnations() == []
 
 
-async def test_agent_from_an_older_store_incarnation_is_served(lab: DispatchLab) -> None:
+async def test_agent_that_last_connected_before_a_store_restore_is_served(lab: DispatchLab) -> None:
     async with lab.connect_agent(
         await lab.join("one"), highest=build_revision(lab, 10_000, counter=0)
     ) as agent:
@@ -365,7 +371,9 @@ async def test_agent_from_an_older_store_incarnation_is_served(lab: DispatchLab)
 async def test_session_catches_up_to_a_revision_that_changed_no_record(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """An election for a duty raises the engine's revision without updating any manager's view."""
+    """Electing a manager to run background jobs raises the store's revision but changes no record.
+    An agent that has seen such a revision must still be served.
+    """
     node_id = await lab.join("one")
     await stores.engine.campaign("some-duty", "m9", 5.0)
     seen = await stores.engine.barrier()

@@ -26,7 +26,7 @@ async def place_certificate_service(lab: DispatchLab, name: str) -> ServiceRecor
     return stored.record
 
 
-async def test_node_gets_the_service_certificate_that_its_manifest_announces(
+async def test_node_can_obtain_a_certificate_for_a_service_that_needs_one(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.join("node-of-red")
@@ -61,7 +61,7 @@ async def renew_certificate(agent: ConnectedAgent, service_id: str) -> None:
     await agent.link.next(wire.ServiceCertificate)
 
 
-async def test_agent_is_asked_for_new_certificates_in_each_step_of_a_rotation(
+async def test_agent_is_asked_to_renew_certificates_in_each_step_of_a_ca_rotation(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.join("node-of-red")
@@ -79,7 +79,7 @@ async def test_agent_is_asked_for_new_certificates_in_each_step_of_a_rotation(
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((red.id,))
 
 
-async def test_old_agent_is_not_asked_to_renew_early(lab: DispatchLab) -> None:
+async def test_agent_of_an_older_release_is_not_asked_to_renew_certificates_early(lab: DispatchLab):
     """An old agent would end its session on the unknown message `RenewEarly`."""
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
@@ -105,8 +105,10 @@ async def test_agent_is_asked_once_to_renew_the_nodes_certificate(lab: DispatchL
         assert sum(isinstance(message, wire.RenewEarly) for message in agent.link.sent) == 1
 
 
-async def test_agent_is_asked_again_if_its_new_certificate_did_not_arrive(lab: DispatchLab) -> None:
-    """A CA rotation waits for the node's new certificate, which a restart can lose."""
+async def test_agent_is_asked_to_renew_again_if_its_new_certificate_was_lost(lab: DispatchLab):
+    """A restart can lose a node's new certificate. A CA rotation cannot finish until the node has
+    one, so the manager must repeat its request.
+    """
     node_id = await lab.join("n1")
     keys = NodeKeys.generate(node_id).public_keys()
     hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
@@ -120,7 +122,7 @@ async def test_agent_is_asked_again_if_its_new_certificate_did_not_arrive(lab: D
             assert (wire.RenewEarly((), node=True) in agent.link.sent) is is_asked
 
 
-async def test_agent_from_another_incarnation_renews_all_certificates(lab: DispatchLab) -> None:
+async def test_agent_renews_all_certificates_after_the_store_is_restored(lab: DispatchLab) -> None:
     """After a restore, the agent's certificates may come from a CA that the backup lacks."""
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")

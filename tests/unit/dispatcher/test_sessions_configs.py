@@ -18,9 +18,9 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
 async def deploy_with_references(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
-    """Create a secret and a config, both named `app`, and return the node of a service.
+    """Deploy a service that uses the secret `app` and the given references; return its node id.
 
-    The service uses the secret and the given references.
+    A config with the same name, `app`, is created too.
     """
     node_id = await lab.deploy_service("app")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"plain"))
@@ -72,14 +72,14 @@ async def test_node_gets_a_config_only_while_its_task_refers_to_it(lab: Dispatch
         await issue_secret(lab, node_id, "red", "a-config")
 
 
-async def test_issue_prefers_the_secret_if_a_config_has_the_same_name(lab: DispatchLab) -> None:
+async def test_fetch_by_name_returns_the_secret_if_a_config_has_the_same_name(lab: DispatchLab):
     node_id = await deploy_with_references(lab, APP)
     assert await issue_secret(lab, node_id, "red", "app") == (1, b"app")
     assert await issue_secret(lab, node_id, "red", "a-config") == (1, b"plain")
 
 
 @pytest.mark.threat("T-53")
-async def test_node_exposure_distinguishes_configs_from_secrets(lab: DispatchLab) -> None:
+async def test_report_of_a_nodes_deliveries_distinguishes_configs_from_secrets(lab: DispatchLab):
     node_id = await deploy_with_references(lab, APP)
     await deliver(lab, node_id)
     found = get_receipts(lab.exposure.of_node(ADMIN, "node-of-red"))
@@ -92,7 +92,7 @@ async def test_node_exposure_distinguishes_configs_from_secrets(lab: DispatchLab
     assert [row["secret"] for row in response.body["secrets"]] == ["app"]  # type: ignore[index,union-attr,call-overload]  # JSON
 
 
-async def test_receipt_of_a_removed_config_is_retained_but_not_shown_as_a_secret(
+async def test_delivery_record_of_a_removed_config_is_kept_but_not_shown_as_a_secret(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")

@@ -1,4 +1,4 @@
-"""A node can fetch a replaced version of a secret only until that version is retired."""
+"""After a rotation, a node can fetch a secret's old version only until it is marked retired."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.mark.threat("T-39")
-async def test_a_version_is_issued_until_it_is_retired_and_not_after(lab: DispatchLab) -> None:
+async def test_node_can_fetch_an_old_secret_version_only_until_it_is_retired(lab: DispatchLab):
     """A retired version is refused even though the node had it and its value is still stored."""
     node_id, secret_id = await rotate_with_overlap(lab)
     assert await issue_secret(lab, node_id, "red", "db.previous") == (1, b"db")
@@ -23,7 +23,7 @@ async def test_a_version_is_issued_until_it_is_retired_and_not_after(lab: Dispat
 
 
 @pytest.mark.threat("T-39")
-async def test_prune_removes_a_retired_value_from_the_store(lab: DispatchLab) -> None:
+async def test_pruning_deletes_the_value_of_a_retired_secret_version(lab: DispatchLab) -> None:
     node_id, secret_id = await rotate_with_overlap(lab)
     lab.clock.advance(60)
     await lab.run_rounds(lab.duty())

@@ -41,8 +41,8 @@ def build_rendering_hello(node_id: NodeId) -> wire.Hello:
     return msgspec.structs.replace(build_hello(envelope_keys=keys), knows_ids=True, renders=True)
 
 
-async def test_manifest_lists_the_versions_to_insert_into_a_template(lab: DispatchLab) -> None:
-    """After a rotation, the node gets the new version, but not the template's text again."""
+async def test_node_is_told_which_secret_versions_to_insert_into_a_template(lab: DispatchLab):
+    """When an inserted secret is rotated, its new version is sent without the template's text."""
     node_id = await deploy_with_template(lab)
     async with lab.connect_agent(node_id, hello=build_rendering_hello(node_id)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
@@ -65,7 +65,7 @@ async def test_manifest_lists_the_versions_to_insert_into_a_template(lab: Dispat
         assert [inserted.version for inserted in found] == [2, 1, 1]
 
 
-async def test_an_agent_that_cannot_render_gets_nothing_and_service_ps_says_why(
+async def test_agent_without_template_support_gets_no_files_and_service_ps_explains_why(
     lab: DispatchLab,
 ) -> None:
     """An agent without template support would write the template's text unrendered."""

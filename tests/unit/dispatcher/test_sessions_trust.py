@@ -1,4 +1,4 @@
-"""A trust token ends the sessions of the node's old key."""
+"""Replacing a node's key by means of a trust token ends the sessions that use its old key."""
 
 import asyncio
 from contextlib import suppress
@@ -19,7 +19,7 @@ from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, FakeAgentConn
 
 
 async def is_value_sent_to_old_session(lab: DispatchLab, node_id: str, value: bytes) -> bool:
-    """Replace a node's key by a trust token; return whether its old session gets a new value."""
+    """Give a node a new key; return whether a session under its old key still gets `value`."""
 
     async def ignore(_message) -> None:
         pass
@@ -53,7 +53,7 @@ async def is_value_sent_to_old_session(lab: DispatchLab, node_id: str, value: by
 @pytest.mark.control(
     "T-132", without="cluster/control/rules/recovery/admission.py::check_not_replaced"
 )
-async def test_trust_token_stops_deliveries_to_the_session_of_the_old_key(
+async def test_replacing_a_nodes_key_stops_deliveries_to_sessions_that_use_the_old_key(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = await lab.deploy_service("db")

@@ -1,4 +1,4 @@
-"""What nodes are sent under a signing policy, and where its services are placed."""
+"""Tests how a policy that requires signed images affects deliveries and service placement."""
 
 import msgspec
 import pytest
@@ -23,7 +23,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signing):
+async def test_image_signing_policy_and_signatures_reach_a_node_without_a_rollout(lab, signing):
     async with signing.talk() as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         await agent.acknowledge(snapshot)
@@ -58,7 +58,9 @@ async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signi
     assert len(lab.view.signing_policies) == 0
 
 
-async def test_signature_stays_valid_after_its_key_signer_and_team_are_removed(lab, signing):
+async def test_image_signature_stays_valid_after_removing_its_key_its_signer_and_their_team(
+    lab, signing
+):
     await signing.sign("rita", OLD)
     await signing.require("service", "db", "release")
     before, _ = await signing.snapshot()
@@ -72,7 +74,7 @@ async def test_signature_stays_valid_after_its_key_signer_and_team_are_removed(l
 
 
 @pytest.mark.threat("T-121")
-async def test_signing_policy_of_a_secret_also_covers_pinned_versions(lab, signing):
+async def test_signing_policy_of_a_secret_also_covers_services_pinned_to_one_version(lab, signing):
     await signing.require("secret", "PASSWORD", "release")
     pinned = (ReferenceDraft(source="password", target="other", version=1),)
     await lab.create_service("web", references=pinned, uid=21_001)
@@ -85,7 +87,9 @@ async def test_signing_policy_of_a_secret_also_covers_pinned_versions(lab, signi
 
 
 @pytest.mark.threat("T-121")
-async def test_signing_policy_applies_until_the_node_drops_a_detached_secret(lab, signing):
+async def test_signing_policy_of_a_detached_secret_applies_until_the_node_deletes_its_copy(
+    lab, signing
+):
     await signing.require("secret", "password", "release")
     async with signing.talk() as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -105,7 +109,9 @@ async def test_signing_policy_applies_until_the_node_drops_a_detached_secret(lab
         assert (await receive_changed_service(agent)).signing is None
 
 
-async def test_agent_without_image_checks_loses_a_task_under_a_signing_policy(lab, signing):
+async def test_task_that_needs_signed_images_is_removed_from_an_agent_that_cannot_check_them(
+    lab, signing
+):
     await signing.require("secret", "password", "release")
     assert (await signing.snapshot())[1] == 1
     assert await signing.snapshot(checks_images=False) == ({}, 0)
@@ -123,7 +129,9 @@ async def test_agent_without_image_checks_loses_a_task_under_a_signing_policy(la
     assert lab.get_placed_nodes("db") == {"n2"}
 
 
-async def test_agent_without_image_checks_must_drop_a_protected_secret_first(lab, signing):
+async def test_agent_that_cannot_check_images_must_delete_a_secret_that_needs_signed_images(
+    lab, signing
+):
     await signing.snapshot()
     await lab.services.update(lab.context(), "db", build_service_draft("db"))
     await lab.run_placement(lab.duty())
@@ -139,7 +147,9 @@ async def test_agent_without_image_checks_must_drop_a_protected_secret_first(lab
     assert lab.receipt(signing.node_id, "password", service="db").dropped_at is not None
 
 
-async def test_global_service_reports_nodes_skipped_for_lack_of_image_checks(lab, signing):
+async def test_global_service_reports_nodes_skipped_because_they_cannot_check_signatures(
+    lab, signing
+):
     await lab.join("n2")
     await signing.require("service", "everywhere", "release")
     await lab.create_service("everywhere", global_=True, uid=21_001)
@@ -148,7 +158,7 @@ async def test_global_service_reports_nodes_skipped_for_lack_of_image_checks(lab
     assert "missing on 1 of the nodes" in lab.services.list_tasks(ADMIN, "everywhere")["waiting"]
 
 
-async def test_node_keeps_its_task_while_its_image_check_support_is_unrecorded(lab, signing):
+async def test_node_keeps_its_task_while_its_ability_to_check_signatures_is_unknown(lab, signing):
     async with signing.talk() as agent:
         await agent.link.next(wire.Snapshot)
         status = lab.view.node_statuses[signing.node_id].record
@@ -171,7 +181,9 @@ async def report_volume(lab, signing, use):
 
 
 @pytest.mark.threat("T-123")
-async def test_withdrawal_preview_lists_other_signatures_of_the_image_if_known(lab, signing):
+async def test_preview_of_withdrawing_a_signature_lists_the_images_remaining_signatures(
+    lab, signing
+):
     manifest = make_digest("manifest")
     earlier = await signing.sign("rita", OLD)
     rebuilt = await signing.sign("rita", NEW, manifest)
@@ -190,7 +202,9 @@ async def test_withdrawal_preview_lists_other_signatures_of_the_image_if_known(l
     assert list_remaining(signing.who("rita"), NEW) == ([], True), "she may not view the service"
 
 
-async def test_signing_previews_list_containers_that_would_lose_their_files(lab, signing):
+async def test_preview_of_a_signing_change_lists_containers_that_would_lose_their_secrets(
+    lab, signing
+):
     await signing.sign("rita", OLD)
     images = (ContainerImage("old", (OLD,)), ContainerImage("new", (NEW,)))
     use = wire.VolumeUse("data", ("old", "new", "unknown"), images=images)
@@ -223,7 +237,7 @@ async def test_signing_previews_list_containers_that_would_lose_their_files(lab,
     assert [signature["signer"] for signature in covered["remaining"]] == ["sam"]
 
 
-async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
+async def test_damaged_image_signature_is_ignored_and_the_service_is_still_delivered(signing):
     old = await signing.sign("rita", OLD)
     await signing.require("service", "db", "release")
     await signing.snapshot()
@@ -235,7 +249,9 @@ async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
 
 
 @pytest.mark.parametrize("checks_images", [True, False])
-async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_images):
+async def test_damaged_signing_policy_blocks_only_the_service_that_it_covers(
+    lab, signing, checks_images
+):
     await signing.require("secret", "password", "release")
     await signing.damage(Kind.SIGNING_POLICY, name_id(Kind.SECRET, "password"))
     await lab.create_secret("other")
@@ -254,7 +270,7 @@ async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_i
         signing.missing(OLD)
 
 
-async def test_service_requiring_over_16_signing_teams_gets_no_files(lab, signing):
+async def test_service_that_needs_signatures_from_more_than_16_teams_gets_no_files(lab, signing):
     teams = [f"team-{number}" for number in range(dispatched.MAX_SERVICE_TEAMS + 1)]
     for team in teams:
         await signing.create_team(team)

@@ -1,4 +1,4 @@
-"""Every manager reports a connected node whose ack is overdue, until the ack arrives."""
+"""Every manager warns of a connected node that is late in acknowledging a delivery."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 async def check_overdue(lab: DispatchLab, *others: DispatchLab) -> list[bool]:
-    """Store the first manager's overdue acks; return whether each manager reports the node."""
+    """Record which nodes are late to acknowledge; return whether each manager then warns."""
     await lab.presence.acks.write_changes(lab.presence._sessions.keys())
     for other in others:
         await other.store.barrier()
@@ -48,7 +48,7 @@ async def test_node_is_reported_while_its_ack_is_overdue(
             assert await check_overdue(lab, other) == [False, False]
 
 
-async def test_overdue_warning_survives_reconnects_until_any_manager_gets_an_ack(
+async def test_overdue_ack_warning_survives_reconnects_until_any_manager_gets_the_ack(
     lab: DispatchLab,
 ) -> None:
     node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
@@ -65,7 +65,9 @@ async def test_overdue_warning_survives_reconnects_until_any_manager_gets_an_ack
         assert await check_overdue(lab, other) == [False, False]
 
 
-async def test_ack_clears_an_overdue_warning_that_is_being_written(lab: DispatchLab) -> None:
+async def test_ack_that_arrives_while_its_overdue_warning_is_being_stored_clears_the_warning(
+    lab: DispatchLab,
+):
     node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -80,7 +82,9 @@ async def test_ack_clears_an_overdue_warning_that_is_being_written(lab: Dispatch
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_format_2_shows_an_overdue_ack_only_on_the_sessions_manager(lab: DispatchLab) -> None:
+async def test_in_store_format_2_only_the_nodes_own_manager_reports_an_overdue_ack(
+    lab: DispatchLab,
+):
     node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -88,7 +92,7 @@ async def test_format_2_shows_an_overdue_ack_only_on_the_sessions_manager(lab: D
         assert await check_overdue(lab, other) == [True, False]
 
 
-async def test_overdue_warning_written_after_the_last_ack_is_cleared(lab):
+async def test_overdue_warning_is_cleared_if_it_was_stored_after_the_ack_arrived(lab):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))

@@ -91,7 +91,7 @@ def test_read_returns_none_for_missing_file(tmp_path: Path) -> None:
     assert durable.read(tmp_path / "seal") is None
 
 
-def test_a_lock_is_held_until_it_is_closed(tmp_path: Path) -> None:
+def test_file_lock_is_held_until_its_file_is_closed(tmp_path: Path) -> None:
     held = durable.lock(tmp_path / "lock")
     with pytest.raises(BlockingIOError):
         durable.lock(tmp_path / "lock")
@@ -120,7 +120,7 @@ def create_key_file(path: Path) -> Iterator[Path]:
 
 @each_erasure
 @pytest.mark.parametrize("mode", [0o600, 0o400])
-def test_an_erased_key_is_overwritten(tmp_path: Path, erase: Erase, mode: int) -> None:
+def test_erasing_a_key_file_overwrites_its_content(tmp_path: Path, erase: Erase, mode: int) -> None:
     with create_key_file(tmp_path / "key") as old:
         old.chmod(mode)
         erase(tmp_path / "key")
@@ -161,7 +161,7 @@ def test_old_key_is_not_overwritten_if_directory_fsync_fails(
         assert old.read_bytes() == b"key"
 
 
-def test_a_failure_to_overwrite_does_not_fail_the_replacement(tmp_path: Path) -> None:
+def test_replacing_a_key_file_succeeds_even_if_the_old_content_cannot_be_zeroed(tmp_path: Path):
     durable.create(tmp_path / "key", bytes(1_000_000))
     with limit_file_size(65_536):
         durable.replace_and_erase(tmp_path / "key", b"new")

@@ -91,7 +91,7 @@ async def test_notify_does_not_raise_without_a_notify_socket(tmp_path: Path) -> 
     Supervisor(str(tmp_path / "gone")).notify("READY=1")
 
 
-def test_passed_socket_is_taken_only_by_process_in_listen_pid() -> None:
+def test_socket_from_systemd_is_used_only_if_listen_pid_matches_the_process() -> None:
     """systemd passes the socket as descriptor 3, and the receiver's pid in LISTEN_PID."""
     script = (
         "import os, socket, sys\n"

@@ -29,7 +29,7 @@ def run_swap_check(prefix, uid=0, release="6.12.0"):
     return json.loads(subprocess.check_output(command))
 
 
-def test_swap_error_keeps_its_advice_when_cut_to_stored_length(tmp_path):
+def test_swap_error_message_keeps_its_advice_when_truncated_for_storage(tmp_path):
     obstacle, strength, detail = run_swap_check(without_noswap(tmp_path, has_swap=True))
     assert strength == "insecure"
     assert REMEDY in detail
@@ -49,7 +49,7 @@ def test_missing_noswap_support_is_accepted_while_swap_is_off(tmp_path):
         (0, "5.14.0-backported", (False, "secure")),
     ],
 )
-def test_noswap_support_is_inferred_from_kernel_version_only_without_root(
+def test_only_non_root_processes_infer_noswap_support_from_the_kernel_version(
     tmp_path, uid, release, expected
 ):
     swaps = tmp_path / "swaps"

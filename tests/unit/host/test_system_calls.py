@@ -32,7 +32,7 @@ def test_memory_file_is_not_on_disk_and_not_inheritable():
         assert not os.get_inheritable(file.fileno())
 
 
-def test_refused_memory_file_raises_the_kernels_error():
+def test_failed_memfd_creation_raises_the_kernels_error():
     with pytest.raises(OSError, match="Invalid argument"):
         create_memory_file("n" * 300)
 

@@ -29,7 +29,9 @@ def run_console(*words: str | Path) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([*PROGRAM, *words], capture_output=True, text=True, check=False)
 
 
-def test_credential_is_issued_only_into_a_new_file(console: Path, tmp_path: Path) -> None:
+def test_mock_api_writes_a_new_key_only_to_a_file_that_does_not_exist_yet(
+    console: Path, tmp_path: Path
+):
     new = tmp_path / "new"
     assert run_console("issue", console, new).returncode == 0
     before = new.read_text()
@@ -49,7 +51,7 @@ def run_console_on_terminal(*words):
         return shown.readline()
 
 
-def test_console_prints_sentences_on_a_terminal(console, tmp_path):
+def test_mock_api_console_prints_readable_text_on_a_terminal(console, tmp_path):
     first = tmp_path / "first"
     assert (
         run_console_on_terminal("issue", console, first)
@@ -61,7 +63,7 @@ def test_console_prints_sentences_on_a_terminal(console, tmp_path):
     assert run_console_on_terminal("revoke", console, "2") == "key 2 is revoked\n"
 
 
-def test_console_prints_json_counts_when_piped(console, tmp_path):
+def test_mock_api_console_prints_counts_as_json_when_piped(console, tmp_path):
     for verb, *rest in (("issue", tmp_path / "first"), ("revoke",), ("revoke", "1")):
         assert json.loads(run_console(verb, console, *rest).stdout) == {
             "accepted": [0],
@@ -69,14 +71,14 @@ def test_console_prints_json_counts_when_piped(console, tmp_path):
         }
 
 
-def test_no_file_is_left_when_nothing_was_issued(tmp_path: Path) -> None:
+def test_failure_to_create_an_api_key_leaves_no_file(tmp_path: Path) -> None:
     failed = run_console("issue", tmp_path / "nobody", tmp_path / "new")
     assert len(failed.stderr.splitlines()) == 1
     assert not (tmp_path / "new").exists()
 
 
 @pytest.mark.parametrize("number", ["2", "0", "-1", "D5ee-P"])
-def test_revoke_refuses_number_that_was_never_issued(console: Path, tmp_path: Path, number: str):
+def test_revoking_an_unknown_api_key_number_is_refused(console: Path, tmp_path: Path, number: str):
     run_console("issue", console, tmp_path / "first")
     refused = run_console("revoke", console, number)
     run_console("issue", console, tmp_path / "second")

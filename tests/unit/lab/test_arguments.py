@@ -35,7 +35,9 @@ def running_task(tmp_path, monkeypatch):
         yield layout
 
 
-def test_task_check_finds_running_exercise_through_sourced_env_file(running_task, monkeypatch):
+def test_check_command_finds_the_running_exercise_through_environment_variables(
+    running_task, monkeypatch
+):
     checked = []
     monkeypatch.setitem(verdict.WORDS, "check", lambda layout: checked.append(layout) or 1)
     assert main(["lab", "task", "--check"]) == 1

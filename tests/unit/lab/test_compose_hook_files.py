@@ -1,4 +1,7 @@
-"""Tests the files that `small-cluster hook` installs. tests/systems runs it with a database."""
+"""Tests the files that `small-cluster hook` installs to rotate a database's passwords.
+
+`tests/systems` runs that command against a real database.
+"""
 
 import os
 import runpy
@@ -31,7 +34,7 @@ def hooks(tmp_path):
 
 @pytest.fixture
 def install(hooks, capsys):
-    """A function that installs a hook description with the given fields and returns its SQL."""
+    """A function that installs a rotation hook with the given fields and returns its SQL."""
     main = runpy.run_path(str(SCRIPT))["main"]
 
     def run(name="db", **changes):
@@ -47,7 +50,9 @@ def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_password_is_generated_once_and_does_not_appear_in_sql(install, hooks):
+def test_rotation_hooks_password_is_generated_once_and_is_absent_from_the_printed_sql(
+    install, hooks
+):
     statements, files = install(), read_files(hooks)
     assert "SCRAM-SHA-256" in statements
     assert files["db.password"] not in statements
@@ -79,7 +84,7 @@ def test_second_project_cannot_reuse_first_projects_password_file(install, hooks
     assert read_files(hooks)["blog.password"] != files["db.password"]
 
 
-def test_new_hook_does_not_inherit_unused_password_file(install, hooks):
+def test_new_rotation_hook_does_not_reuse_a_leftover_password_file(install, hooks):
     install()
     left = read_files(hooks)["db.password"]
     install(password_file="shop.password")
@@ -87,7 +92,7 @@ def test_new_hook_does_not_inherit_unused_password_file(install, hooks):
     assert read_files(hooks)["db.password"] != left
 
 
-def test_hooks_for_same_database_server_share_a_password(install, hooks):
+def test_rotation_hooks_for_the_same_database_server_share_a_password(install, hooks):
     install()
     password = read_files(hooks)["db.password"]
     install("reports", account="reports", secret="reports-password")
@@ -104,7 +109,9 @@ def test_hooks_for_same_database_server_share_a_password(install, hooks):
         ({"type": "mariadb"}, "db.password: No such file"),
     ],
 )
-def test_bad_description_leaves_the_installed_hook_alone(install, hooks, changes, reason):
+def test_invalid_rotation_hook_definition_leaves_the_installed_hook_unchanged(
+    install, hooks, changes, reason
+):
     install()
     files = read_files(hooks)
     with pytest.raises(SystemExit, match=reason):

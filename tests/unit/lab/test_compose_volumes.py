@@ -1,4 +1,6 @@
-"""Tests that the lab shares no volume with a small cluster of the same Compose project name."""
+"""Tests that the Compose files of the lab and of `small-cluster` share no volume, even under the
+same project name.
+"""
 
 from pathlib import Path
 
@@ -11,7 +13,7 @@ def load(name):
     return yaml.safe_load((REPOSITORY / name).read_text())
 
 
-def test_lab_declares_no_volume_of_the_small_cluster():
+def test_lab_and_small_cluster_compose_files_share_no_volume():
     lab, small = load("docker-compose.yml"), load("packaging/small-cluster/strongroom.yml")
     assert lab["volumes"].keys() & small["volumes"].keys() == set()
 

@@ -1,4 +1,7 @@
-"""Tests the lab's quiz: answers depend on observed checks, and a guess never fails a run."""
+"""Tests the lab's quiz, in which a student predicts the result of a step.
+
+The correct answer comes from what the step observed, and a wrong guess never fails the run.
+"""
 
 import io
 
@@ -38,25 +41,25 @@ def play(monkeypatch):
 
 
 @pytest.mark.parametrize("typed", [b"b\n", b" B) \n", b"No\n", b"n\n", b"c\n\xff\nb\n"])
-def test_guess_accepts_letter_or_choice_and_prompts_again_otherwise(play, typed) -> None:
+def test_quiz_accepts_a_choices_letter_or_text_and_otherwise_prompts_again(play, typed) -> None:
     output, _code = play(typed, {"kept out": True})
     assert output.endswith("Answer: no. You were right.\nIt is isolated.\nRight guesses: 1 of 1.\n")
 
 
-def test_wrong_guess_does_not_change_the_exit_code(play) -> None:
+def test_wrong_quiz_guess_does_not_change_the_exit_code(play) -> None:
     output, code = play(b"a\n", {"kept out": True})
     assert output.endswith("You guessed: yes.\nIt is isolated.\nRight guesses: 0 of 1.\n")
     assert code == 0
 
 
 @pytest.mark.parametrize("typed", [b"\nb\n", b"", b"what"])
-def test_enter_and_the_end_of_input_skip_the_guess(play, typed) -> None:
+def test_empty_line_or_end_of_input_skips_a_quiz_question(play, typed) -> None:
     output, _code = play(typed, {"kept out": True})
     assert output.endswith("Answer: no.\nIt is isolated.\n")
 
 
 @pytest.mark.parametrize("option", ["waits", "can_be_shown"])
-def test_no_guess_is_requested_if_unattended_or_step_cannot_be_shown(play, option) -> None:
+def test_quiz_question_is_skipped_in_unattended_runs_or_if_its_step_cannot_run(play, option):
     output, _code = play(b"b\n", {"kept out": True}, **{option: False})
     assert "guess" not in output
 
@@ -70,13 +73,13 @@ def test_no_guess_is_requested_if_unattended_or_step_cannot_be_shown(play, optio
         {"other": True},
     ],
 )
-def test_question_gets_no_answer_or_score_unless_its_checks_passed(play, checks) -> None:
+def test_quiz_question_is_scored_only_if_the_checks_of_its_step_passed(play, checks) -> None:
     output, _code = play(b"b\n", checks)
     assert output.splitlines()[-1].startswith("No answer: ")
     assert "Answer" not in output
 
 
-def test_every_tour_question_has_valid_answer_and_evidence() -> None:
+def test_every_quiz_question_has_a_valid_solution_and_checks_that_prove_it() -> None:
     for step in TOUR.steps:
         assert step.question.answer in step.question.choices
         assert step.question.evidence

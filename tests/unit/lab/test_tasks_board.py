@@ -146,7 +146,7 @@ def test_board_shows_the_started_exercises_and_how_many_have_solved_each(file: P
     assert read_columns() == ["move-it 2 of 3", "too-much 0 of 3", "restore 1 of 3"]
 
 
-def test_solution_that_was_read_is_remembered_when_the_task_starts_again() -> None:
+def test_board_remembers_that_a_student_read_the_solution_after_an_exercise_restart() -> None:
     group = Class()
     before, after = group.add("before"), group.add("after")
     group.record(build_report(before, Progress("rotate", "left", has_read_solution=True)), 0)

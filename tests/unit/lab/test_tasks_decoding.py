@@ -59,7 +59,7 @@ def build_zip(data):
 @pytest.mark.parametrize(
     "pack", [gzip.compress, zlib.compress, bz2.compress, lzma.compress, build_zip]
 )
-def test_compressed_value_is_found_behind_a_damaged_stream(pack):
+def test_compressed_secret_is_found_even_after_corrupt_compressed_data(pack):
     packed = pack(KEY * 9)
     assert KEY not in packed
     assert contains(packed[:12] + b"text" * 9 + packed + b"text", KEY)

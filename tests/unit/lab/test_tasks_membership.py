@@ -1,4 +1,4 @@
-"""Tests joining a class board from one machine under two student names."""
+"""Tests joining a class's progress board from one machine under two student names."""
 
 import socket
 import subprocess

@@ -26,8 +26,10 @@ def group() -> Class:
     return group
 
 
-def test_flag_is_the_documented_hmac() -> None:
-    """The expected values come from openssl. Flags must stay valid when the lab is updated."""
+def test_ctf_flag_matches_the_documented_hmac() -> None:
+    """CTF flags must stay valid across lab updates, so they are compared with fixed values that
+    openssl computed.
+    """
     alice = Class(key="00" * 32).add("alice")
     assert alice.key == "4cdbb6d2e7502ccff5ef671135e938b4ef01e286f47369cd55ec14586a2688d8"
     assert (
@@ -35,7 +37,9 @@ def test_flag_is_the_documented_hmac() -> None:
     )
 
 
-def test_result_counts_once_and_for_its_student_and_task_only(group: Class, tmp_path: Path) -> None:
+def test_submitted_result_counts_once_and_only_for_its_own_student_and_exercise(
+    group: Class, tmp_path: Path
+):
     file = tmp_path / "student.key"
     file.write_text(f"{group.student('alice')}\n")
     alice = Student.load(file)
@@ -124,7 +128,7 @@ def test_board_page_refuses_malformed_result_line(group: Class, tmp_path: Path, 
     assert Class.load(file) == group
 
 
-def test_ctfd_gets_every_task_with_the_flags_of_all_students(group: Class) -> None:
+def test_ctfd_export_lists_every_exercise_with_the_flags_of_all_students(group: Class) -> None:
     """The export must have the columns and the JSON fields that CTFd's import expects."""
     out = io.StringIO()
     ctfd.write(group, out)

@@ -1,4 +1,4 @@
-"""Tests that the processes of an exercise's sample shop end when their supervisor ends."""
+"""Tests that an exercise's sample application, a shop, stops when its supervisor process ends."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ from tests.harness.host.other_systems import OLD_QEMU
 
 
 @pytest.mark.parametrize(("start", "system"), [("exec", ()), ("setsid -f", ()), ("exec", OLD_QEMU)])
-def test_supervisor_stops_shop_process_despite_repeated_sigterm(tmp_path, start, system):
+def test_supervisor_stops_the_sample_application_despite_repeated_sigterm(tmp_path, start, system):
     shop, log = tmp_path / "shop", tmp_path / supervisor.LOG
     shop.mkdir()
     (shop / "start.sh").write_text(f"{start} sh -c 'echo $$; exec sleep 600'")

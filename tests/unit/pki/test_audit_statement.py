@@ -52,7 +52,7 @@ def verify_file(authority: ClusterAuthority, file: bytes) -> AuditStatement:
     return verify_statement(file, authority.control_der, TRUST_DOMAIN)
 
 
-def test_statement_signed_by_manager_verifies_and_includes_certificate_chain(
+def test_checkpoint_signed_by_a_manager_verifies_and_includes_its_certificate_chain(
     authority: ClusterAuthority,
 ) -> None:
     file = sign_statement(authority, authority.issue(Kind.MANAGER, "m1"), at=1.5e9 + 0.125)
@@ -68,8 +68,10 @@ def test_statement_signed_by_manager_verifies_and_includes_certificate_chain(
     ]
 
 
-def test_statement_still_verifies_after_signing_certificate_expires(authority: ClusterAuthority):
-    """Certificates are short-lived, so their validity is checked at the statement's time."""
+def test_audit_checkpoint_still_verifies_after_its_signing_certificate_expires(
+    authority: ClusterAuthority,
+):
+    """Certificates are short-lived, so they need only have been valid at the time of signing."""
     past = ManualClock(Clock().now() - timedelta(days=2))
     credential = authority.issue(Kind.MANAGER, "m1", clock=past)
     then = past.now_s()
@@ -99,7 +101,9 @@ def test_changing_any_byte_of_any_field_breaks_the_signature(
 
 @pytest.mark.threat("T-55")
 @pytest.mark.parametrize("kind", [Kind.NODE, Kind.OPERATOR, Kind.SERVICE])
-def test_statement_signed_by_non_manager_is_refused(authority: ClusterAuthority, kind: Kind):
+def test_audit_checkpoint_signed_by_a_non_manager_is_refused(
+    authority: ClusterAuthority, kind: Kind
+):
     file = sign_statement(authority, authority.issue(kind, "m1"))
     with pytest.raises(PermissionDenied):
         verify_file(authority, file)
@@ -112,7 +116,7 @@ def test_statement_signed_by_non_manager_is_refused(authority: ClusterAuthority,
 
 
 @pytest.mark.threat("T-55")
-def test_statement_signed_by_other_cluster_or_other_manager_is_refused(
+def test_audit_checkpoint_signed_by_another_cluster_or_the_wrong_manager_is_refused(
     authority: ClusterAuthority,
 ) -> None:
     other = ClusterAuthority()
@@ -136,7 +140,9 @@ def test_statement_signed_by_other_cluster_or_other_manager_is_refused(
 
 
 @pytest.mark.threat("T-55")
-def test_statement_with_changed_payload_type_or_certificate_is_refused(authority: ClusterAuthority):
+def test_audit_checkpoint_with_changed_payload_type_or_certificate_is_refused(
+    authority: ClusterAuthority,
+):
     """The signature covers the payload type, so a signature for another purpose is useless."""
     file = json.loads(sign_statement(authority, authority.issue(Kind.MANAGER, "m1")))
     renamed = {**file, "payloadType": "application/json"}
@@ -148,7 +154,7 @@ def test_statement_with_changed_payload_type_or_certificate_is_refused(authority
         verify_file(authority, json.dumps(file).encode())
 
 
-def test_malformed_statement_file_is_refused(authority: ClusterAuthority) -> None:
+def test_malformed_audit_checkpoint_file_is_refused(authority: ClusterAuthority) -> None:
     credential = authority.issue(Kind.MANAGER, "m1")
     file = json.loads(sign_statement(authority, credential))
     twice = build_statement().chains * 2

@@ -38,7 +38,7 @@ def test_only_root_ca_may_sign_other_cas(cluster: ClusterAuthority) -> None:
     assert get_path_length(cluster.control) == get_path_length(cluster.workload) == 0
 
 
-def test_two_control_cas_have_different_subjects(cluster: ClusterAuthority) -> None:
+def test_two_control_plane_cas_have_different_subject_names(cluster: ClusterAuthority) -> None:
     second = cluster.create_control_authority()
     assert second.certificate.subject != cluster.control.certificate.subject
 
@@ -59,7 +59,7 @@ def test_extended_key_usage_depends_on_identity_kind(
     assert set(leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == uses
 
 
-def test_leaf_carries_one_uri_and_an_empty_subject(cluster: ClusterAuthority) -> None:
+def test_leaf_certificate_has_one_uri_and_an_empty_subject(cluster: ClusterAuthority) -> None:
     leaf = cluster.issue(Kind.NODE, "abc").certificate
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     assert names.critical
@@ -74,7 +74,7 @@ def test_service_certificate_has_service_name_as_common_name(cluster: ClusterAut
     assert not leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).critical
 
 
-def test_leaf_is_backdated_and_ends_after_its_ttl(
+def test_leaf_certificate_is_backdated_and_expires_after_its_ttl(
     cluster: ClusterAuthority, clock: ManualClock
 ) -> None:
     leaf = cluster.issue(Kind.NODE, ttl=timedelta(hours=24)).certificate
@@ -91,7 +91,7 @@ def test_leaf_never_outlives_its_issuer(cluster: ClusterAuthority, clock: Manual
         cluster.issue(Kind.NODE)
 
 
-def test_intermediate_never_outlives_the_root(
+def test_intermediate_ca_never_outlives_the_root_ca(
     cluster: ClusterAuthority, clock: ManualClock
 ) -> None:
     clock.advance(timedelta(days=15 * 365))
@@ -99,7 +99,7 @@ def test_intermediate_never_outlives_the_root(
     assert late.not_valid_after_utc == cluster.root.certificate.not_valid_after_utc
 
 
-def test_serials_are_long_and_differ(cluster: ClusterAuthority) -> None:
+def test_certificate_serial_numbers_are_long_and_unique(cluster: ClusterAuthority) -> None:
     serials = {cluster.issue(Kind.NODE).certificate.serial_number for _ in range(20)}
     assert len(serials) == 20
     assert {serial.bit_length() for serial in serials} == {145}
@@ -151,14 +151,14 @@ def test_ca_with_mismatched_key_or_malformed_certificate_is_refused(cluster: Clu
         Authority.from_der(b"\x30\x00", cluster.workload.to_der()[1])
 
 
-def test_repr_shows_no_key(cluster: ClusterAuthority) -> None:
+def test_ca_repr_hides_the_private_key(cluster: ClusterAuthority) -> None:
     assert "key" not in repr(cluster.control)
 
 
-def test_engine_certificates_have_separate_ca_and_never_expire(
+def test_etcd_certificates_have_a_separate_ca_and_never_expire(
     cluster: ClusterAuthority, clock: ManualClock, entropy: SeededEntropy
 ) -> None:
-    """A cluster that was off for years must not find its engine's certificates expired."""
+    """A cluster that was off for years must still start, so etcd's certificates cannot expire."""
     authority = new_engine_authority(clock, entropy)
     chain_pem, key_pem = issue_engine_certificate(authority, "m1", ["10.0.0.1", "manager1"])
     leaf = x509.load_pem_x509_certificate(chain_pem)

@@ -81,7 +81,9 @@ def test_service_rejects_service_of_another_cluster(cluster: ClusterAuthority) -
 
 @pytest.mark.control("T-31", without="cluster/pki/ca.py::trust_anchor")
 def test_service_would_accept_node_if_ca_file_held_root_ca(cluster: ClusterAuthority) -> None:
-    """Only the choice of CA in `ca.crt` keeps a node from authenticating to a service."""
+    """Nodes and services share a root CA, so a service's `ca.crt` must contain only the
+    intermediate CA that signs services.
+    """
     red, node = cluster.issue(Kind.SERVICE, "red"), cluster.issue(Kind.NODE)
 
     def accepts_node(ca: str) -> bool:

@@ -75,7 +75,7 @@ def test_malformed_csr_is_refused(der: bytes) -> None:
         csr.check_csr(der)
 
 
-def test_error_on_a_broken_key_does_not_quote_it() -> None:
+def test_error_for_a_malformed_key_does_not_quote_the_key() -> None:
     pem = csr.key_to_pem(csr.new_key()).replace(b"MIG", b"???")
     with pytest.raises(InvalidRequest) as caught:
         csr.key_from_pem(pem)
@@ -83,14 +83,14 @@ def test_error_on_a_broken_key_does_not_quote_it() -> None:
     assert pem.decode().splitlines()[1] not in str(caught.value)
 
 
-def test_public_key_digest_is_stable_over_requests() -> None:
+def test_csrs_for_the_same_key_have_the_same_public_key_digest() -> None:
     key = csr.new_key()
     digests = {csr.public_key_digest(csr.check_csr(csr.make_csr(key))) for _ in range(3)}
     assert digests == {csr.public_key_digest(key.public_key())}
     assert digests != {csr.public_key_digest(csr.new_key().public_key())}
 
 
-def test_return_request_signature_is_bound_to_csr_and_old_key() -> None:
+def test_signature_of_a_rejoin_request_verifies_only_with_its_csr_and_the_old_key() -> None:
     old, new = csr.new_key(), csr.new_key()
     request = csr.make_csr(new)
     signature = csr.sign_return_request(old, request)
@@ -103,8 +103,10 @@ def test_return_request_signature_is_bound_to_csr_and_old_key() -> None:
         csr.verify_return_request(old.public_key(), request, b"")
 
 
-def test_plain_signature_over_csr_is_not_a_valid_return_request() -> None:
-    """A signature that the old key made for another purpose must not authorise a new CSR."""
+def test_plain_signature_over_a_csr_is_not_accepted_as_a_rejoin_request() -> None:
+    """A node whose certificate expired rejoins by signing a CSR with its old key. A signature made
+    for another purpose must not be usable for that.
+    """
     old = csr.new_key()
     request = csr.make_csr(csr.new_key())
     bare = old.sign(request, ec.ECDSA(hashes.SHA256()))

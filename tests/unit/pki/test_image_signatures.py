@@ -53,7 +53,9 @@ def encode(data):
     ("kind", "bits"),
     [("ed25519", None), ("ecdsa", 256), ("ecdsa", 384), ("ecdsa", 521), ("rsa", 2048)],
 )
-def test_an_ssh_signature_gives_its_key_and_digests(tmp_path, kind, bits, hash_name):
+def test_verifying_an_ssh_signature_returns_the_signing_key_and_image_digests(
+    tmp_path, kind, bits, hash_name
+):
     signer = SshSigner(tmp_path / "key", kind, bits=bits)
     text = f"{EVIL} localhost:5000/shop/db@{GOOD}\r\n{GOOD}\n"
     document = signer.sign_text(text, "-n", "strongroom-image", "-O", f"hashalg={hash_name}")
@@ -68,7 +70,7 @@ def test_an_ssh_signature_gives_its_key_and_digests(tmp_path, kind, bits, hash_n
         verify_with(signer, document.replace(EVIL, make_digest("other")))
 
 
-def test_a_cosign_bundle_gives_its_key_and_digest():
+def test_verifying_a_cosign_bundle_returns_the_signing_key_and_image_digest():
     found = verify_signature(BUNDLE, KEYS)
     assert found.format == "cosign"
     assert found.key == COSIGN_KEY
@@ -120,7 +122,7 @@ BAD_DOCUMENTS = {
 
 
 @pytest.mark.parametrize("name", BAD_DOCUMENTS)
-def test_a_malformed_document_is_refused_with_its_reason(name):
+def test_malformed_signature_file_is_refused_with_the_reason(name):
     document, message = BAD_DOCUMENTS[name]
     with pytest.raises(MalformedSignature, match=message):
         verify_signature(document, KEYS)

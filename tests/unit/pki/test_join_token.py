@@ -17,7 +17,9 @@ def test_new_token_is_read_back_from_a_file(token: JoinToken) -> None:
 
 
 def test_non_canonical_encoding_of_token_is_refused(token: JoinToken) -> None:
-    """The last letter has four unused bits, so its successor decodes to the same bytes."""
+    """A token's last character has four unused bits, so several texts decode to the same bytes.
+    Only one of them may be accepted.
+    """
     text = token.format()
     with pytest.raises(MalformedJoinToken):
         JoinToken.parse(text[:-1] + chr(ord(text[-1]) + 1))

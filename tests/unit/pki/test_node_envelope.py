@@ -109,7 +109,7 @@ def test_same_values_are_encrypted_differently_in_each_message() -> None:
     assert first.values[0].sealed != second.values[0].sealed
 
 
-def test_strongest_common_suite_is_chosen_regardless_of_order() -> None:
+def test_strongest_common_cipher_suite_is_chosen_regardless_of_order() -> None:
     offered = NodeKeys.generate(NODE).public_keys()
     assert [key.suite for key in offered] == ["mlkem768-x25519", "x25519"]
     for keys in (offered, offered[::-1]):
@@ -164,7 +164,7 @@ def test_sealing_to_low_order_x25519_key_is_refused() -> None:
         recipient.seal([(FIRST, SecretBytes(CANARY))], Entropy())
 
 
-def test_message_key_is_opened_once_and_wiped_after_the_block(
+def test_message_key_is_decrypted_once_for_all_values_and_wiped_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     keys = generate_keys(EnvelopeSuite.X25519)
@@ -181,8 +181,10 @@ def test_message_key_is_opened_once_and_wiped_after_the_block(
     assert not any(message_key.reveal())
 
 
-def test_message_has_the_released_format() -> None:
-    """The test decrypts without `node_envelope`, as an agent of another release would."""
+def test_encrypted_message_keeps_the_wire_format_of_earlier_releases() -> None:
+    """Agents of other releases must be able to decrypt the message, so this test decrypts it with
+    independent code.
+    """
     private = X25519PrivateKey.generate()
     offered = EnvelopeKey("x25519", private.public_key().public_bytes_raw())
     values = [(FIRST, SecretBytes(CANARY)), (SECOND, SecretBytes(OTHER))]

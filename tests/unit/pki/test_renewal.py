@@ -11,7 +11,9 @@ DAY = timedelta(days=1)
 
 
 @pytest.mark.parametrize(("draw", "hours"), [(0.0, 12.0), (0.5, 15.6), (1.0, 19.2)])
-def test_renewal_falls_between_half_and_four_fifths_of_the_life(draw: float, hours: float) -> None:
+def test_certificate_is_renewed_between_50_and_80_percent_of_its_lifetime(
+    draw: float, hours: float
+):
     assert renew_at(START, START + DAY, draw) == START + timedelta(hours=hours)
 
 

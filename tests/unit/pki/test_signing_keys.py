@@ -30,7 +30,7 @@ def encode_pem(key):
     ("kind", "bits", "algorithm"),
     [("ed25519", None, "ed25519"), ("ecdsa", 384, "ecdsa-p384"), ("rsa", 2048, "rsa-2048")],
 )
-def test_the_fingerprint_is_that_of_ssh_keygen(tmp_path, kind, bits, algorithm):
+def test_key_fingerprint_matches_the_output_of_ssh_keygen(tmp_path, kind, bits, algorithm):
     signer = SshSigner(tmp_path / "key", kind, bits=bits)
     key = parse_signing_key(signer.public_key)
     assert key.fingerprint == signer.fingerprint

@@ -52,7 +52,7 @@ def test_server_without_client_cas_requires_no_client_certificate(cluster: Clust
     tls.try_handshake(server, tls.client_context(cluster.control_der), TRUST_DOMAIN)
 
 
-def test_both_ends_speak_tls_1_3_only_without_tickets(cluster: ClusterAuthority) -> None:
+def test_client_and_server_use_only_tls_1_3_and_no_session_tickets(cluster: ClusterAuthority):
     server = build_server_context(cluster, cluster.issue(Kind.MANAGER))
     assert server.minimum_version == ssl.TLSVersion.TLSv1_3
     assert server.num_tickets == 0
@@ -69,7 +69,7 @@ def test_empty_ca_list_is_refused(cluster: ClusterAuthority) -> None:
         tls.client_context([])
 
 
-def test_key_of_another_certificate_is_refused(cluster: ClusterAuthority) -> None:
+def test_private_key_that_does_not_match_the_certificate_is_refused(cluster: ClusterAuthority):
     manager, other = cluster.issue(Kind.MANAGER), cluster.issue(Kind.MANAGER)
     with pytest.raises(InvalidRequest) as caught:
         tls.server_context(manager.chain_pem, other.key_pem, cluster.control_der)
@@ -91,7 +91,9 @@ def test_loading_a_key_leaves_no_descriptor_open(cluster: ClusterAuthority) -> N
 
 @pytest.mark.needs_root
 def test_key_loads_in_non_dumpable_process(cluster: ClusterAuthority, tmp_path: Path) -> None:
-    """Keys load through /proc/self, which belongs to root after PR_SET_DUMPABLE 0."""
+    """TLS keys are loaded through /proc/self. That must still work after PR_SET_DUMPABLE 0 makes
+    the root user its owner.
+    """
     manager = cluster.issue(Kind.MANAGER)
     script = (
         "import ctypes, os, ssl, sys\n"
@@ -111,7 +113,7 @@ def test_key_loads_in_non_dumpable_process(cluster: ClusterAuthority, tmp_path: 
     assert run.returncode == 0, run.stderr
 
 
-def test_importing_the_module_does_not_import_cryptography() -> None:
+def test_importing_the_tls_module_does_not_import_the_cryptography_package() -> None:
     """Every imported module slows down the start of the CLI."""
     script = (
         "import sys, strongroom.cluster.pki.tls, strongroom.cluster.protocol.https_client\n"
@@ -234,7 +236,7 @@ def test_only_the_unverified_context_accepts_any_server(cluster: ClusterAuthorit
     assert tls.client_context(cluster.control_der).verify_mode == ssl.CERT_REQUIRED
 
 
-def test_every_context_is_strict_and_has_neither_tickets_nor_compression(
+def test_every_tls_context_sets_x509_strict_and_disables_tickets_and_compression(
     cluster: ClusterAuthority,
 ) -> None:
     server = build_server_context(cluster, cluster.issue(Kind.MANAGER))
@@ -253,12 +255,12 @@ def test_memory_that_held_a_key_is_overwritten(
         assert set(memory.read()) == {0}
 
 
-def test_caller_issuer_is_key_id_of_issuing_ca(cluster: ClusterAuthority) -> None:
+def test_issuer_of_a_callers_certificate_is_identified_by_the_cas_key_id(cluster: ClusterAuthority):
     issuer = tls.caller_from_der(cluster.issue(Kind.NODE).der).issuer
     assert issuer == tls.key_id_of(cluster.control_der[0]) != tls.key_id_of(cluster.root_der)
 
 
-def test_client_needs_no_host_name(cluster: ClusterAuthority) -> None:
+def test_tls_client_connects_without_a_server_host_name(cluster: ClusterAuthority) -> None:
     with tls.client_context(cluster.control_der).wrap_socket(socket.socket()) as connection:
         assert connection.server_hostname is None
 

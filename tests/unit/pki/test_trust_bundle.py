@@ -21,7 +21,7 @@ def other_cluster() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def test_bundle_verifies_against_its_own_root_digest(cluster: ClusterAuthority) -> None:
+def test_trust_bundle_verifies_against_the_digest_of_its_own_root_ca(cluster: ClusterAuthority):
     bundle = cluster.bundle()
     bundle.verify(bundle.root_digest())
 
@@ -39,10 +39,10 @@ def test_another_clusters_bundle_is_refused(
 
 
 @pytest.mark.parametrize("field", ["control", "workload"])
-def test_ca_not_signed_by_pinned_root_is_refused(
+def test_ca_not_signed_by_the_trusted_root_ca_is_refused(
     cluster: ClusterAuthority, other_cluster: ClusterAuthority, field: str
 ) -> None:
-    """The attacker adds their own root and intermediate CA to a bundle with the pinned root."""
+    """An attacker may add their own CAs to a bundle that also contains the genuine root CA."""
     bundle = cluster.bundle()
     foreign: tuple[bytes, ...] = getattr(other_cluster.bundle(), field)
     smuggled = msgspec.structs.replace(
@@ -61,7 +61,7 @@ def test_leaf_certificate_listed_as_ca_is_refused(cluster: ClusterAuthority) -> 
         bundle.verify(bundle.root_digest())
 
 
-def test_bundle_without_control_authority_is_refused(cluster: ClusterAuthority) -> None:
+def test_trust_bundle_without_a_control_plane_ca_is_refused(cluster: ClusterAuthority) -> None:
     bundle = msgspec.structs.replace(cluster.bundle(), control=())
     with pytest.raises(PermissionDenied):
         bundle.verify(bundle.root_digest())

@@ -12,7 +12,7 @@ RANDOM = "abcdefghij234567abcdefghij"
 GUESSES = [SecretBytes(word) for word in (b"secret", b"hunter2", b"letmein")]
 
 
-def test_marked_id_is_valid_and_depends_on_value_name_and_key() -> None:
+def test_request_id_with_a_keyed_hash_is_valid_and_depends_on_value_name_and_key() -> None:
     sent = marked(RANDOM, KEY, "db", GUESSES[1])
     assert is_id(sent)
     assert marked(sent, KEY, "db", GUESSES[1]) == sent
@@ -21,13 +21,13 @@ def test_marked_id_is_valid_and_depends_on_value_name_and_key() -> None:
     assert marked(sent, OTHER, "db", GUESSES[1]) != sent
 
 
-def test_a_mark_of_release_0_2_0_is_recognised() -> None:
+def test_keyed_hash_of_a_value_made_by_release_0_2_0_is_recognised() -> None:
     released = "abcdefghij7xmffos3z4aol3m6"
     assert marked(released, KEY, "db", GUESSES[1]) == released
 
 
-def test_private_mark_depends_on_value_name_and_key() -> None:
-    """A trailing newline is part of the value, so it changes the mark."""
+def test_keyed_hash_of_a_secret_depends_on_its_value_its_name_and_the_key() -> None:
+    """A trailing newline is part of a secret's value, so it changes the hash."""
     marks = [
         private_mark(KEY, "db", GUESSES[1]),
         private_mark(KEY, "db", SecretBytes(b"hunter2\n")),
@@ -38,7 +38,7 @@ def test_private_mark_depends_on_value_name_and_key() -> None:
     assert marks[0] == private_mark(KEY, "db", GUESSES[1])
 
 
-def test_equal_values_get_different_ids() -> None:
+def test_equal_secret_values_get_different_request_ids() -> None:
     other = RANDOM[::-1]
     assert marked(RANDOM, KEY, "db", GUESSES[1])[10:] != marked(other, KEY, "db", GUESSES[1])[10:]
 
@@ -46,7 +46,9 @@ def test_equal_values_get_different_ids() -> None:
 @pytest.mark.threat("T-79")
 @pytest.mark.control("T-79", without="cluster/pki/value_mark.py::salt_of")
 def test_a_password_cannot_be_guessed_from_a_request_id(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The attacker knows the request id from a log, the secret's name, and likely passwords."""
+    """A request id contains a keyed hash of the secret's value. An attacker who finds the id in a
+    log, and knows the secret's name, must not be able to test likely passwords against it.
+    """
 
     def guess_passwords() -> list[SecretBytes]:
         sent = marked(RANDOM, KEY, "db", GUESSES[1])

@@ -34,8 +34,10 @@ def test_unavailable_errors_are_retryable_and_integrity_errors_are_not() -> None
     assert not any(kind.retryable for kind in list_error_classes(IntegrityError))
 
 
-def test_error_of_returns_matching_class_or_none_for_unknown_code() -> None:
-    """This includes errors whose constructors take arguments that only the manager has."""
+def test_error_lookup_by_code_returns_the_matching_class_or_none() -> None:
+    """A client must be able to rebuild every error from its code, even if the error's constructor
+    needs arguments that only a manager has.
+    """
     for kind in CLASSES[1:]:
         named = errors.error_of(kind.code, "what to do")
         assert type(named) is kind

@@ -183,7 +183,7 @@ def test_header_injection_through_path_or_header_is_refused(
             request([f"unix:{tmp_path / 's'}"], "GET", path, headers=headers)
 
 
-def test_admin_socket_takes_plain_http(tmp_path: Path) -> None:
+def test_client_uses_plain_http_on_the_admin_unix_socket(tmp_path: Path) -> None:
     raw = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
     with serve_once(tmp_path / "s", respond_with(raw)) as endpoint:
         assert request([endpoint], "GET", "/").body == b"ok"
@@ -225,7 +225,7 @@ BROKEN = [
 @pytest.mark.parametrize(
     ("method", "meaning"), [("GET", (MalformedMessage, Unavailable)), ("POST", OutcomeUnknown)]
 )
-def test_broken_response_fails_get_and_leaves_post_outcome_unknown(
+def test_broken_response_means_failure_for_a_get_but_unknown_outcome_for_a_post(
     tmp_path: Path,
     raw: bytes,
     method: str,
@@ -266,7 +266,7 @@ def test_request_to_silent_server_times_out(
 
 
 def test_timeout_limits_total_time_of_slow_response(tmp_path: Path) -> None:
-    """Each byte arrives quickly, but the fake clock advances a second whenever it is read."""
+    """A server that sends one byte at a time must not keep a request open beyond its timeout."""
     seconds = iter(range(1000))
 
     def respond(connection: socket.socket) -> None:

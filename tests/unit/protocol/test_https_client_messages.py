@@ -111,7 +111,7 @@ def test_endless_headers_trailers_or_chunk_extensions_are_refused(start: bytes, 
     assert fed <= IDLE_LIMIT + len(more * 1000)
 
 
-def test_body_may_be_larger_than_limit_on_non_body_bytes() -> None:
+def test_size_limit_for_headers_does_not_apply_to_the_response_body() -> None:
     parser, size = ResponseParser("GET"), 0
     parser.feed(CHUNKED)
     for _ in range(3 * IDLE_LIMIT // 10):

@@ -80,7 +80,7 @@ def test_manager_identity_is_read_from_certificate_uri() -> None:
     ],
     ids=str,
 )
-def test_certificate_without_single_manager_id_of_trust_domain_is_refused(
+def test_server_certificate_must_have_exactly_one_manager_id_in_the_trust_domain(
     shown: dict[str, object] | None,
 ) -> None:
     with pytest.raises(PermissionDenied):

@@ -57,7 +57,7 @@ def test_service_names_are_dns_labels(name: str) -> None:
 @pytest.mark.parametrize(
     "target", ["", ".", "..", "..data", ".hidden", "a/b", "/a", "-a", "a.", "a\0", "a\n", "a" * 129]
 )
-def test_target_cannot_leave_its_directory(target: str) -> None:
+def test_target_file_name_cannot_escape_its_directory(target: str) -> None:
     assert check_target("tls.key") == "tls.key"
     with pytest.raises(InvalidName):
         check_target(target)
@@ -85,8 +85,10 @@ def test_malformed_revision_is_refused(text: str) -> None:
         Revision.parse(text)
 
 
-def test_different_incarnation_supersedes_only_with_higher_counter() -> None:
-    """Equal counters with different ids mean two diverged histories of the store."""
+def test_restored_store_supersedes_another_only_with_a_higher_incarnation_counter() -> None:
+    """Each restore gives the store a higher counter and a new id. Equal counters with different ids
+    mean diverged histories, so neither supersedes the other.
+    """
     seen = Incarnation(5, "a")
     assert Incarnation(5, "a").supersedes(seen)
     assert Incarnation(6, "b").supersedes(seen)

@@ -29,7 +29,7 @@ def test_template_is_parsed_into_literal_text_and_secret_references() -> None:
     assert names_in(parse(text + text)) == ("pw", "db.key")
 
 
-def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
+def test_templates_support_the_same_escape_formats_for_configs_and_secrets() -> None:
     parts = parse(b'{{ config "ca.pem" | json }} {{secret "x"}} {{ config "x" }}')
     assert parts[1] == Insert("ca.pem", Escape.JSON, config=True)
     assert names_in(parts) == ("x",)
@@ -67,7 +67,7 @@ def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
         b'{{ "{{ secret" }}',
     ],
 )
-def test_unsupported_action_is_refused_with_line_number_and_syntax_help(action: bytes) -> None:
+def test_unsupported_template_directive_is_refused_with_line_number_and_syntax_help(action: bytes):
     with pytest.raises(InvalidRequest) as refused:
         parse(b'{{ secret "pw" }}\n\n' + action + b"\n")
     assert refused.value.message.startswith("line 3: ")
@@ -86,7 +86,7 @@ def test_unsupported_action_is_refused_with_line_number_and_syntax_help(action: 
         b"- " + YAML + b"\n- {a: " + YAML + b", b: [" + YAML + b"]}",
     ],
 )
-def test_shell_json_and_yaml_formats_are_accepted_in_value_positions(text: bytes) -> None:
+def test_shell_json_and_yaml_escaping_is_accepted_where_the_syntax_expects_a_value(text: bytes):
     assert len(list_inserts(text)) == text.count(b"{{")
 
 
@@ -108,7 +108,7 @@ def test_shell_json_and_yaml_formats_are_accepted_in_value_positions(text: bytes
         b"\na: " + YAML + YAML,
     ],
 )
-def test_shell_json_and_yaml_formats_are_refused_where_injection_is_possible(text: bytes) -> None:
+def test_shell_json_and_yaml_escaping_is_refused_where_injection_is_possible(text: bytes) -> None:
     with pytest.raises(InvalidRequest, match=r"line 2: .*writes the value with quotes"):
         parse(text)
 
@@ -133,7 +133,7 @@ def build_template(escape: str, text: str) -> bytes:
         ("toml", "# it's\na = '''it's\n'''\nb = @ # c\nc = [\n  @,\n  {d=@}]"),
     ],
 )
-def test_escape_format_is_accepted_in_value_position(escape: str, text: str) -> None:
+def test_escape_format_is_accepted_where_the_file_syntax_expects_a_value(escape: str, text: str):
     assert len(list_inserts(build_template(escape, text))) == text.count("@")
 
 
@@ -156,7 +156,7 @@ def test_escape_format_is_refused_where_value_would_be_misparsed(escape: str, te
         parse(build_template(escape, text))
 
 
-def test_formats_that_release_0_2_0_lacks_need_a_capability() -> None:
+def test_escape_formats_added_after_release_0_2_0_require_an_agent_capability() -> None:
     released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
     words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
     words += ['field "a"', "base64", "base64-decode"]

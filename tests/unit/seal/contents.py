@@ -1,4 +1,4 @@
-"""Sample contents of a manager's seal file, shared by several tests."""
+"""Sample contents of a seal file, the encrypted file in which a manager keeps its keys."""
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents

@@ -32,13 +32,13 @@ def test_derived_keys_differ_by_salt_and_by_info() -> None:
     assert {len(key) for key in derived} == {32}
 
 
-def test_blinding_depends_on_key_and_label() -> None:
+def test_blinded_name_depends_on_both_key_and_label() -> None:
     other = SecretBytes(bytes(32))
     blinded = {aead.blind(key, label) for key in (KEY, other) for label in (b"a", b"b")}
     assert len(blinded) == 4
 
 
-def test_salted_ciphertext_opens_only_with_same_purpose_and_context() -> None:
+def test_salted_ciphertext_decrypts_only_with_the_same_purpose_and_context() -> None:
     sealed = aead.seal_salted(KEY, b"purpose", b"value", b"place", SeededEntropy())
     assert aead.open_salted(KEY, b"purpose", sealed, b"place") == b"value"
     assert len(sealed) == len(b"value") + aead.SALTED_OVERHEAD
@@ -48,7 +48,7 @@ def test_salted_ciphertext_opens_only_with_same_purpose_and_context() -> None:
         aead.open_salted(KEY, b"purpose", sealed, b"elsewhere")
 
 
-def test_hpke_opens_for_the_recipient_alone() -> None:
+def test_only_the_recipient_can_decrypt_an_hpke_message() -> None:
     recipient, other = aead.hpke_keypair(), aead.hpke_keypair()
     sealed = aead.hpke_seal(recipient.public_key, "join", b"manager", SecretBytes(b"root key"))
     opened = aead.hpke_open(recipient.private_key, "join", b"manager", sealed)
@@ -60,7 +60,7 @@ def test_hpke_opens_for_the_recipient_alone() -> None:
 @pytest.mark.parametrize(
     ("purpose", "context"), [("joi", b"nmanager"), ("join", b"another"), ("renew", b"manager")]
 )
-def test_hpke_binds_purpose_and_context(purpose: str, context: bytes) -> None:
+def test_hpke_message_decrypts_only_with_the_same_purpose_and_context(purpose: str, context: bytes):
     recipient = aead.hpke_keypair()
     sealed = aead.hpke_seal(recipient.public_key, "join", b"manager", SecretBytes(b"root key"))
     with pytest.raises(OpenFailed):

@@ -16,7 +16,7 @@ def test_padded_size_is_at_least_256_and_follows_the_padme_scheme(size: int, pad
 
 
 @pytest.mark.parametrize("content", [b"", b"\0", b"\x80", b"\x80\0\0", b"a\x80", b"\0" * 255])
-def test_content_that_looks_like_padding_survives(content: bytes) -> None:
+def test_unpadding_preserves_content_that_looks_like_padding(content: bytes) -> None:
     assert aead.unpad(aead.pad(content)) == content
 
 

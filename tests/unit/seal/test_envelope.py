@@ -1,4 +1,4 @@
-"""The record envelope: valid records open, all others are refused."""
+"""Tests the encryption of store records: only unmodified records can be decrypted."""
 
 import pytest
 
@@ -48,7 +48,7 @@ def sealed(keyring: Keyring, engine_key: bytes, entropy: SeededEntropy) -> bytes
     )
 
 
-def test_sealed_record_opens_to_its_plaintext(
+def test_encrypted_record_decrypts_to_its_plaintext(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     opened = open_record(keyring, kind=KIND, engine_key=engine_key, sealed=sealed)
@@ -57,7 +57,7 @@ def test_sealed_record_opens_to_its_plaintext(
     assert opened.plaintext == PLAINTEXT
 
 
-def test_a_sealed_record_shows_format_epoch_and_generation_only(sealed: bytes) -> None:
+def test_encrypted_record_reveals_only_its_format_key_epoch_and_generation_number(sealed: bytes):
     assert peek(sealed) == Header(FORMAT, 1, 7)
     assert PLAINTEXT not in sealed
     assert len(sealed) == HEADER_SIZE + aead.SALTED_OVERHEAD + aead.MINIMUM_SIZE
@@ -77,7 +77,9 @@ def test_sealed_size_predicts_the_length_of_a_sealed_record(
 def test_associated_data_of_a_record_matches_aead_frame(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
-    """The envelope has its own faster framing, which is compared with `aead.frame` here."""
+    """For speed, records build their associated data without `aead.frame`. Both ways must give the
+    same bytes.
+    """
     bound = aead.frame(b"\x01", KIND.encode(), engine_key, (1).to_bytes(4), (7).to_bytes(8))
     info = b"strongroom record 1|" + KIND.encode()
     padded = aead.open_salted(keyring.epoch_key(1), info, sealed[HEADER_SIZE:], bound)
@@ -95,7 +97,7 @@ def test_record_with_any_modified_byte_is_rejected(
                 open_record(keyring, kind=KIND, engine_key=engine_key, sealed=bytes(tampered))
 
 
-def test_no_shortened_or_lengthened_record_opens(
+def test_truncated_or_extended_record_does_not_decrypt(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     for candidate in [*(sealed[:size] for size in range(len(sealed))), sealed + b"\0"]:
@@ -103,13 +105,13 @@ def test_no_shortened_or_lengthened_record_opens(
             open_record(keyring, kind=KIND, engine_key=engine_key, sealed=candidate)
 
 
-def test_a_record_moved_under_another_key_does_not_open(keyring: Keyring, sealed: bytes) -> None:
+def test_record_moved_to_another_storage_key_does_not_decrypt(keyring: Keyring, sealed: bytes):
     other = keyring.engine_key(KIND, "two")
     with pytest.raises(OpenFailed):
         open_record(keyring, kind=KIND, engine_key=other, sealed=sealed)
 
 
-def test_a_record_read_as_another_kind_does_not_open(
+def test_record_read_as_another_record_type_does_not_decrypt(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     with pytest.raises(OpenFailed):
@@ -117,7 +119,7 @@ def test_a_record_read_as_another_kind_does_not_open(
 
 
 @pytest.mark.parametrize("generation", [0, 6, 8, MAX_GENERATION])
-def test_a_record_cannot_claim_another_generation(
+def test_record_with_an_altered_generation_number_does_not_decrypt(
     keyring: Keyring, engine_key: bytes, sealed: bytes, generation: int
 ) -> None:
     forged = sealed[:5] + generation.to_bytes(8) + sealed[HEADER_SIZE:]
@@ -126,7 +128,7 @@ def test_a_record_cannot_claim_another_generation(
         open_record(keyring, kind=KIND, engine_key=engine_key, sealed=forged)
 
 
-def test_a_record_cannot_claim_another_epoch(
+def test_record_with_an_altered_key_epoch_does_not_decrypt(
     keyring: Keyring, engine_key: bytes, sealed: bytes, entropy: SeededEntropy
 ) -> None:
     forged = sealed[:1] + (2).to_bytes(4) + sealed[5:]
@@ -154,7 +156,7 @@ def test_sealing_a_record_twice_gives_different_nonces_and_ciphertexts(
     assert again[salt_and_nonce.stop :] != sealed[salt_and_nonce.stop :]
 
 
-def test_old_epochs_open_until_they_are_destroyed(
+def test_records_under_an_old_key_decrypt_until_that_key_is_destroyed(
     keyring: Keyring, engine_key: bytes, sealed: bytes, entropy: SeededEntropy
 ) -> None:
     newer = keyring.with_new_epoch(entropy)
@@ -191,7 +193,7 @@ def test_opened_record_repr_hides_the_plaintext(
 
 
 @pytest.mark.parametrize("generation", [-1, MAX_GENERATION + 1])
-def test_generation_out_of_range_raises_invariant_violation(
+def test_record_generation_number_out_of_range_raises_invariant_violation(
     keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, generation: int
 ) -> None:
     with pytest.raises(InvariantViolation):
@@ -206,7 +208,7 @@ def test_generation_out_of_range_raises_invariant_violation(
 
 
 @pytest.mark.parametrize("generation", [0, 2**64 - 1])
-def test_smallest_and_largest_64_bit_generation_round_trip(
+def test_smallest_and_largest_64_bit_generation_numbers_round_trip(
     keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, generation: int
 ) -> None:
     place = {"kind": KIND, "engine_key": engine_key}

@@ -1,4 +1,4 @@
-"""Tests how the keyring hides record names, manages key epochs and is wrapped by the root key."""
+"""Tests the store's keyring: hiding record names, rotating keys, and its own encryption."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ def keyring(entropy: SeededEntropy) -> Keyring:
     return new_keyring(entropy)
 
 
-def test_engine_keys_of_one_record_kind_share_only_their_prefix(keyring: Keyring) -> None:
+def test_storage_keys_of_one_record_type_share_only_their_prefix(keyring: Keyring) -> None:
     first, second = keyring.engine_key("secret", "one"), keyring.engine_key("secret", "two")
     assert len(first) == ENGINE_KEY_SIZE
     assert first[:16] == second[:16] == keyring.kind_prefix("secret")
@@ -42,28 +42,28 @@ def test_engine_keys_of_one_record_kind_share_only_their_prefix(keyring: Keyring
     assert keyring.kind_prefix("service") != keyring.kind_prefix("secret")
 
 
-def test_same_id_gets_different_engine_keys_in_different_kinds(keyring: Keyring) -> None:
+def test_same_id_gets_different_storage_keys_for_different_record_types(keyring: Keyring) -> None:
     assert keyring.engine_key("secret", "one")[16:] != keyring.engine_key("service", "one")[16:]
 
 
-def test_an_id_may_hold_the_separator_but_a_kind_may_not(keyring: Keyring) -> None:
+def test_separator_character_is_allowed_in_a_record_id_but_not_in_a_record_type(keyring: Keyring):
     assert keyring.engine_key("a", "b|c") != keyring.engine_key("a", "b")
     for kind in ("a|b", ""):
         with pytest.raises(InvariantViolation):
             keyring.engine_key(kind, "c")
 
 
-def test_engine_keys_do_not_show_names(keyring: Keyring) -> None:
+def test_storage_keys_do_not_reveal_record_names(keyring: Keyring) -> None:
     assert b"twitter" not in keyring.engine_key("secret", "twitter")
     assert b"audit" not in keyring.stream_key("audit", 1)
 
 
-def test_engine_keys_depend_on_the_index_key(keyring: Keyring, entropy: SeededEntropy) -> None:
+def test_storage_keys_depend_on_the_keyrings_index_key(keyring: Keyring, entropy: SeededEntropy):
     other = new_keyring(entropy)
     assert keyring.engine_key("secret", "one") != other.engine_key("secret", "one")
 
 
-def test_stream_keys_sort_by_sequence(keyring: Keyring) -> None:
+def test_storage_keys_of_a_record_stream_sort_by_sequence_number(keyring: Keyring) -> None:
     sequences = [0, 1, 255, 256, 2**32, MAX_SEQUENCE]
     keys = [keyring.stream_key("audit", sequence) for sequence in sequences]
     assert keys == sorted(keys)
@@ -71,7 +71,7 @@ def test_stream_keys_sort_by_sequence(keyring: Keyring) -> None:
     assert {len(key) for key in keys} == {STREAM_KEY_SIZE}
 
 
-def test_stream_and_record_kind_of_the_same_name_have_different_prefixes(keyring: Keyring) -> None:
+def test_stream_and_record_type_with_the_same_name_get_different_storage_prefixes(keyring: Keyring):
     assert keyring.stream_prefix("audit") != keyring.kind_prefix("audit")
 
 
@@ -81,7 +81,7 @@ def test_sequence_out_of_range_raises_invariant_violation(keyring: Keyring, sequ
         keyring.stream_key("audit", sequence)
 
 
-def test_new_epoch_keeps_engine_keys_and_older_epoch_keys(
+def test_key_rotation_keeps_storage_keys_and_older_encryption_keys(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     newer = keyring.with_new_epoch(entropy)
@@ -92,7 +92,7 @@ def test_new_epoch_keeps_engine_keys_and_older_epoch_keys(
     assert newer.engine_key("secret", "one") == keyring.engine_key("secret", "one")
 
 
-def test_a_destroyed_epoch_is_gone_and_its_number_never_returns(
+def test_destroyed_key_epoch_is_removed_and_its_number_is_never_reused(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     third = keyring.with_new_epoch(entropy).with_new_epoch(entropy)
@@ -102,12 +102,12 @@ def test_a_destroyed_epoch_is_gone_and_its_number_never_returns(
     assert sorted(left.with_new_epoch(entropy).epochs) == [3, 4]
 
 
-def test_the_current_epoch_cannot_be_destroyed(keyring: Keyring) -> None:
+def test_current_key_epoch_cannot_be_destroyed(keyring: Keyring) -> None:
     with pytest.raises(Conflict):
         keyring.without_epoch(1)
 
 
-def test_an_unknown_epoch_cannot_be_destroyed(keyring: Keyring) -> None:
+def test_unknown_key_epoch_cannot_be_destroyed(keyring: Keyring) -> None:
     with pytest.raises(NotFound):
         keyring.without_epoch(7)
 
@@ -118,7 +118,7 @@ def test_a_wrapped_keyring_unwraps_to_itself(keyring: Keyring, entropy: SeededEn
 
 
 @pytest.mark.parametrize("number", [FIRST_FORMAT, NEWEST_FORMAT])
-def test_wrapped_keyring_has_an_authenticated_store_format(
+def test_store_format_number_in_a_wrapped_keyring_is_authenticated(
     number: int, entropy: SeededEntropy
 ) -> None:
     keyring = new_keyring(entropy, number).with_new_epoch(entropy)
@@ -137,7 +137,9 @@ def test_error_for_a_newer_store_format_says_which_release_to_run(
         Keyring.unwrap(ROOT_KEY, blob)
 
 
-def test_another_root_key_does_not_unwrap(keyring: Keyring, entropy: SeededEntropy) -> None:
+def test_keyring_cannot_be_unwrapped_with_the_wrong_root_key(
+    keyring: Keyring, entropy: SeededEntropy
+):
     blob = keyring.wrap(ROOT_KEY, entropy)
     with pytest.raises(OpenFailed):
         Keyring.unwrap(SecretBytes(bytes(32)), blob)
@@ -211,7 +213,7 @@ def test_keyring_with_invalid_epochs_raises_invariant_violation(
         Keyring(ROOT_KEY, keys, current)
 
 
-def test_released_formats_keep_their_numbers() -> None:
+def test_constants_of_released_store_formats_keep_their_values() -> None:
     assert [getattr(keyring_module, f"FORMAT_{number}") for number in (2, 3, 4, 5)] == [2, 3, 4, 5]
 
 
@@ -223,7 +225,7 @@ def test_keyring_of_unknown_format_raises_invariant_violation(
         replace(keyring, format=store_format)
 
 
-def test_epochs_count_from_1_and_take_32_bits(keyring: Keyring, entropy: SeededEntropy) -> None:
+def test_key_epoch_numbers_start_at_1_and_fit_in_32_bits(keyring: Keyring, entropy: SeededEntropy):
     with pytest.raises(InvariantViolation):
         replace(keyring, epochs={0: ROOT_KEY, 1: ROOT_KEY})
     last = replace(keyring, epochs={2**32 - 1: ROOT_KEY}, current=2**32 - 1)
@@ -231,11 +233,11 @@ def test_epochs_count_from_1_and_take_32_bits(keyring: Keyring, entropy: SeededE
         last.with_new_epoch(entropy)
 
 
-def test_stream_key_accepts_the_largest_64_bit_sequence(keyring: Keyring) -> None:
+def test_storage_key_of_a_stream_accepts_the_largest_64_bit_sequence_number(keyring: Keyring):
     assert keyring.stream_key("audit", 2**64 - 1).endswith(8 * b"\xff")
 
 
-def test_keyring_copy_with_another_index_key_reuses_no_cached_prefix(keyring: Keyring) -> None:
+def test_changing_the_keyrings_index_key_discards_cached_storage_prefixes(keyring: Keyring) -> None:
     twin = replace(keyring)
     assert keyring.kind_prefix("secret") != replace(keyring, index_key=ROOT_KEY).kind_prefix(
         "secret"
@@ -243,14 +245,14 @@ def test_keyring_copy_with_another_index_key_reuses_no_cached_prefix(keyring: Ke
     assert twin == keyring
 
 
-def test_a_digest_ignores_a_line_end_and_depends_on_value_and_key(keyring: Keyring) -> None:
+def test_secret_digest_ignores_a_trailing_newline_and_depends_on_value_and_key(keyring: Keyring):
     digest = keyring.value_digest(SecretBytes(b"value"))
     assert keyring.value_digest(SecretBytes(b"value\r\n")) == digest
     assert keyring.value_digest(SecretBytes(b"value ")) != digest
     assert replace(keyring, index_key=ROOT_KEY).value_digest(SecretBytes(b"value")) != digest
 
 
-def test_during_a_rotation_either_root_key_unwraps(
+def test_keyring_unwraps_with_the_old_or_new_root_key_during_a_rotation(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     other, wrapped = SecretBytes(bytes(32)), keyring.wrap(ROOT_KEY, entropy)

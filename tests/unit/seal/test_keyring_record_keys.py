@@ -1,4 +1,6 @@
-"""One salt for many records: no nonce repeats under a key, and invalid records do not open."""
+"""Tests encrypting many records with one derived key: nonces never repeat, and modified records do
+not decrypt.
+"""
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -78,7 +80,7 @@ def test_salt_is_used_for_a_limited_number_of_records_of_one_kind(
     assert seal_sample(keyring, entropy, "name")[SALT] not in salts
 
 
-def test_managers_and_epochs_have_salts_of_their_own(
+def test_each_manager_and_each_key_epoch_uses_a_different_salt(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     root_key = SecretBytes(entropy.token(32))
@@ -89,7 +91,7 @@ def test_managers_and_epochs_have_salts_of_their_own(
     assert open_sample(other, seal_sample(keyring, entropy)) == b"n"
 
 
-def test_cached_key_does_not_open_moved_or_modified_records(
+def test_cached_key_does_not_decrypt_moved_or_modified_records(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     first, second = (
@@ -112,7 +114,7 @@ def test_cached_key_does_not_open_moved_or_modified_records(
         open_sample(keyring, first[: NONCE.stop], name="one")
 
 
-def test_key_cache_does_not_open_records_of_a_destroyed_epoch(
+def test_cached_key_does_not_decrypt_records_after_its_key_epoch_is_destroyed(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     sealed = seal_sample(keyring, entropy)
@@ -138,10 +140,12 @@ def test_key_cache_is_bounded_and_ignores_failed_decryptions(
             assert len(keyring.record_keys._openers) <= 4
 
 
-def test_record_with_a_random_nonce_opens_without_caching_its_key(
+def test_record_with_a_random_nonce_decrypts_without_caching_its_key(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
-    """Release 0.1.0 used random nonces; one in four million looks like a counter."""
+    """Keys are cached only for records whose nonce contains a counter. Release 0.1.0 wrote random
+    nonces, of which only one in four million is mistaken for a counter.
+    """
     bound, info, key = b"place", b"info", keyring.epoch_key(1)
     salt, nonce = entropy.token(aead.SALT_SIZE), b"\xff" + entropy.token(aead.NONCE_SIZE - 1)
     derived = aead.derive(key, salt, info)

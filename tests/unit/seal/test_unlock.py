@@ -1,4 +1,4 @@
-"""The unlock key's text form, and the seal file."""
+"""Tests the unlock key's text form, and the seal file: a manager's keys, encrypted with it."""
 
 import hashlib
 import stat
@@ -61,7 +61,7 @@ def flip_bit(file: bytes, position: int) -> bytes:
 # --- the key's text ---------------------------------------------------------------------------
 
 
-def test_the_text_of_a_key_parses_to_the_key(unlock_key: UnlockKey) -> None:
+def test_unlock_key_round_trips_through_its_text_form(unlock_key: UnlockKey) -> None:
     text = unlock_key.text().reveal()
     assert text.startswith(b"SRUNLK-1-")
     assert [len(group) for group in text.split(b"-")[2:]] == [7] * 8
@@ -127,7 +127,9 @@ def test_unlock_key_of_wrong_size_raises_invariant_violation() -> None:
         UnlockKey(SecretBytes(b"short"))
 
 
-def test_the_verifier_matches_its_key_alone(unlock_key: UnlockKey, entropy: SeededEntropy) -> None:
+def test_unlock_key_verifier_matches_only_its_own_key(
+    unlock_key: UnlockKey, entropy: SeededEntropy
+):
     verifier = unlock_verifier(unlock_key)
     assert unlock_verifier(UnlockKey.parse(unlock_key.text())) == verifier
     assert unlock_verifier(UnlockKey.generate(entropy)) != verifier
@@ -146,7 +148,7 @@ def test_seal_file_round_trips_and_has_mode_0600(
 
 
 @pytest.mark.threat("T-24")
-def test_a_seal_file_holds_nothing_in_clear(
+def test_seal_file_contains_no_plaintext(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -167,7 +169,9 @@ def test_any_key_opens_the_seal_file_if_derivation_ignores_the_unlock_key(
     entropy: SeededEntropy,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With a publicly known unlock key, access to the file gives access to the root key."""
+    """If the seal file's encryption did not depend on a secret unlock key, anybody who can read the
+    file would get the store's root key.
+    """
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     thief = UnlockKey.generate(entropy)
     with pytest.raises(PermissionDenied):
@@ -181,7 +185,7 @@ def test_any_key_opens_the_seal_file_if_derivation_ignores_the_unlock_key(
     assert open_seal_file(path, thief)[0].root_key == CONTENTS.root_key
 
 
-def test_a_seal_file_is_never_created_over_another(
+def test_creating_a_seal_file_never_overwrites_an_existing_one(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -203,7 +207,7 @@ def test_rewritten_seal_file_opens_with_the_same_unlock_key(
     assert after[SLOT.stop :] != before[SLOT.stop :]
 
 
-def test_seal_key_from_opening_the_file_can_rewrite_it(
+def test_key_returned_by_opening_a_seal_file_can_rewrite_that_file(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -213,10 +217,12 @@ def test_seal_key_from_opening_the_file_can_rewrite_it(
     assert open_seal_file(path, unlock_key)[0] == joined
 
 
-def test_first_advice_after_a_wrong_key_needs_no_unlocked_manager(
+def test_error_for_a_wrong_unlock_key_starts_with_advice_that_works_while_locked(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
-    """After a power loss every manager is locked, so no command can list the keys."""
+    """After a power loss every manager is locked, so advice to list the unlock keys with a command
+    would be useless.
+    """
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     with pytest.raises(PermissionDenied) as refusal:
         open_seal_file(path, UnlockKey.generate(entropy))
@@ -343,7 +349,7 @@ def test_seal_file_size_limit_is_the_same_for_reading_and_writing(
 def test_seal_file_without_magic_or_body_is_reported_as_damaged(
     path: Path, unlock_key: UnlockKey, file: bytes
 ) -> None:
-    """The error must not suggest another unlock key or release, because neither would help."""
+    """For a damaged file, advice to try another unlock key or software release would mislead."""
     path.write_bytes(fix_digest(file))
     with pytest.raises(IntegrityError, match="damaged"):
         open_seal_file(path, unlock_key)
@@ -378,7 +384,7 @@ def test_zero_or_too_many_unlock_keys_raise_invariant_violation(
         seal_key.for_keys(count * [unlock_key.half], entropy)
 
 
-def test_truncated_multi_key_file_is_reported_as_damaged_for_a_wrong_key(
+def test_truncated_seal_file_for_several_keys_is_reported_damaged_even_with_a_wrong_key(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -405,7 +411,7 @@ def test_seal_key_repr_hides_the_verifier_and_key_slots(
     assert repr(seal_key.start) not in repr(seal_key)
 
 
-def test_seal_beside_needs_a_single_unlock_key_and_binds_associated_data(
+def test_data_encrypted_for_a_single_unlock_key_decrypts_only_with_its_associated_data(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key, secret = create_seal_file(path, unlock_key, CONTENTS, entropy), SecretBytes(b"s")
@@ -417,7 +423,7 @@ def test_seal_beside_needs_a_single_unlock_key_and_binds_associated_data(
         seal_beside(seal_key.for_keys([unlock_key.half], entropy), b"info", secret, b"", entropy)
 
 
-def test_the_former_root_key_is_forgotten_once_the_next_opens_the_store() -> None:
+def test_switching_to_the_new_root_key_removes_the_old_one_from_the_seal_file_contents() -> None:
     assert CONTENTS.with_root_key(CONTENTS.root_key) == CONTENTS
     after = CONTENTS.with_root_key(CONTENTS.next_root_key)
     assert after.root_key == CONTENTS.next_root_key

@@ -35,13 +35,13 @@ def build_chain(length: int) -> list[AuditRecord]:
     return records
 
 
-def test_a_whole_chain_verifies() -> None:
+def test_intact_audit_chain_verifies() -> None:
     records = build_chain(5)
     verify_chain(records)
     assert records[1].previous == sha256(encode(records[0])).digest()
 
 
-def test_trimmed_chain_verifies_only_with_the_right_checkpoint() -> None:
+def test_trimmed_audit_chain_verifies_only_with_its_matching_checkpoint() -> None:
     records = build_chain(5)
     head = START.after(records[0]).after(records[1])
     verify_chain(records[2:], checkpoint=head)
@@ -83,7 +83,7 @@ def test_audit_records_of_an_older_format_keep_their_encoding() -> None:
     assert encode(msgspec.msgpack.decode(plaintext, type=AuditRecord)) == plaintext
 
 
-def test_audit_record_lists_all_written_keys_and_generations() -> None:
+def test_audit_record_lists_the_key_and_generation_number_of_each_written_record() -> None:
     record = START.build_next_record((build_entry("x", (b"a", 1), (b"b", 2)),), ((b"c", 4),))
     assert sorted(writes_of(record)) == [(b"a", 1), (b"b", 2), (b"c", 4)]
 
@@ -95,7 +95,7 @@ async def read_audit_records(
 
 
 async def commit_audited_writes(store: SealedStore, count: int) -> str:
-    """Commit `count` audited writes, and return the id of an audit stream that has several."""
+    """Commit `count` audited writes; return the id of an audit chain with several records."""
     for number in range(count):
         await store.commit(
             Write((Create(build_node_record(f"n{number}")),), audit=(build_entry(f"n{number}"),))
@@ -116,7 +116,7 @@ async def test_all_committed_audit_records_are_read_back_and_verify(
     assert len(records) == 30
 
 
-async def test_audit_record_deleted_from_the_engine_breaks_the_chain(
+async def test_deleting_an_audit_record_from_storage_breaks_the_hash_chain(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     stream = await commit_audited_writes(store, 30)

@@ -1,4 +1,7 @@
-"""A manager's own recent commit can serve as a read barrier, which saves a quorum read."""
+"""Tests read barriers, which ensure that a manager's copy of the store is up to date.
+
+A manager that has just committed a write can skip the barrier's quorum read.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -23,7 +26,7 @@ from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 class CountingEngine:
-    """Wraps a real engine: counts barriers, and can return old revisions or delay the watch."""
+    """Wraps a storage engine to count quorum reads, return old revisions or delay watch events."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -62,7 +65,7 @@ async def create_node(store: SealedStore, name: str) -> int:
     return await store.commit(Write((Create(build_node_record(name)),)))
 
 
-async def test_barrier_needs_no_quorum_read_after_a_fresh_commit(lab: StoreFixture) -> None:
+async def test_read_barrier_needs_no_quorum_read_right_after_a_commit(lab: StoreFixture) -> None:
     engine, store = await open_counting_store(lab)
     begun = store.moment()
     revision = await create_node(store, "n1")
@@ -70,7 +73,7 @@ async def test_barrier_needs_no_quorum_read_after_a_fresh_commit(lab: StoreFixtu
     assert engine.barriers == 0
 
 
-async def test_commit_used_as_barrier_shows_earlier_writes_of_other_managers(
+async def test_commit_used_as_read_barrier_makes_other_managers_earlier_writes_visible(
     lab: StoreFixture,
 ) -> None:
     _, store = await open_counting_store(lab)
@@ -83,7 +86,7 @@ async def test_commit_used_as_barrier_shows_earlier_writes_of_other_managers(
         assert store.view.nodes.get(f"theirs-{number}") is not None
 
 
-async def test_commit_before_the_since_moment_does_not_replace_a_quorum_read(
+async def test_read_barrier_queries_the_quorum_if_the_last_commit_predates_the_request(
     lab: StoreFixture,
 ) -> None:
     engine, store = await open_counting_store(lab)
@@ -95,8 +98,8 @@ async def test_commit_before_the_since_moment_does_not_replace_a_quorum_read(
     assert engine.barriers == 1
 
 
-async def test_stale_commit_does_not_replace_a_quorum_read(lab: StoreFixture) -> None:
-    """A manager that was suspended after its commit must not decide from old state."""
+async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab: StoreFixture):
+    """A manager that was suspended after its last commit may have missed newer writes."""
     engine, store = await open_counting_store(lab)
     begun = store.moment()
     await create_node(store, "n1")
@@ -106,10 +109,12 @@ async def test_stale_commit_does_not_replace_a_quorum_read(lab: StoreFixture) ->
 
 
 @pytest.mark.parametrize(("waited_s", "barriers"), [(FRESH_S, 1), (FRESH_S / 2, 0)])
-async def test_commit_that_reaches_the_view_late_does_not_replace_a_quorum_read(
+async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_applied_late(
     lab: StoreFixture, waited_s: float, barriers: int
 ) -> None:
-    """Another manager may have acknowledged a removal while the view caught up."""
+    """While a manager waits for its own commit to reach its in-memory copy of the store, another
+    manager may delete a record. That commit then no longer proves that the copy is current.
+    """
     engine, store = await open_counting_store(lab)
     begun = store.moment()
     engine.flowing.clear()
@@ -123,14 +128,14 @@ async def test_commit_that_reaches_the_view_late_does_not_replace_a_quorum_read(
     assert engine.barriers == barriers
 
 
-async def test_barrier_without_since_always_reads_from_the_quorum(lab: StoreFixture) -> None:
+async def test_read_barrier_without_a_start_time_always_queries_the_quorum(lab: StoreFixture):
     engine, store = await open_counting_store(lab)
     await create_node(store, "n1")
     await store.barrier()
     assert engine.barriers == 1
 
 
-async def test_barriers_between_two_quorum_reads_share_the_second(
+async def test_read_barriers_requested_during_or_just_after_a_quorum_read_share_the_next_read(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(barrier, "REST_S", 0.2)
@@ -144,7 +149,7 @@ async def test_barriers_between_two_quorum_reads_share_the_second(
     assert engine.barriers == 2
 
 
-async def test_commit_detects_a_rolled_back_engine(lab: StoreFixture) -> None:
+async def test_commit_detects_a_rolled_back_storage_engine(lab: StoreFixture) -> None:
     engine, store = await open_counting_store(lab)
     engine.restored = True
     with pytest.raises(StoreRolledBack):

@@ -1,4 +1,4 @@
-"""Which writes share a transaction, and which of them conflicted."""
+"""Tests how queued writes are grouped into transactions, and how conflicts are reported."""
 
 import asyncio
 from collections import deque
@@ -38,14 +38,14 @@ def build_pending(
 
 
 def split_into_batches(*writes: Pending) -> list[list[int]]:
-    """Return the batches of a queue, as indexes of its writes."""
+    """Split the given writes into batches; return each batch as a list of the writes' positions."""
     queue, batches = deque(writes), []
     while batch := take_batch(queue):
         batches.append([writes.index(write) for write in batch])
     return batches
 
 
-async def test_writes_of_different_keys_merge() -> None:
+async def test_writes_to_different_keys_share_a_batch() -> None:
     assert split_into_batches(*(build_pending(puts=(b"%d" % n,)) for n in range(5))) == [
         [0, 1, 2, 3, 4]
     ]
@@ -69,14 +69,14 @@ async def test_write_that_touches_an_already_written_key_starts_a_new_batch() ->
     ) == [[0], [1]]
 
 
-async def test_compare_shares_a_batch_with_a_later_write_of_its_key() -> None:
+async def test_write_that_only_checks_a_key_shares_a_batch_with_a_later_write_to_that_key() -> None:
     reader = build_pending(puts=(b"b",), compares=(Unchanged(b"a", 1),))
     assert split_into_batches(
         reader, build_pending(puts=(b"a",), compares=(Unchanged(b"a", 1),))
     ) == [[0, 1]]
 
 
-async def test_operations_and_compares_per_batch_are_limited() -> None:
+async def test_number_of_operations_and_preconditions_per_batch_is_limited() -> None:
     many = tuple(b"a%d" % n for n in range(100))
     assert split_into_batches(
         build_pending(puts=many), build_pending(puts=tuple(b"b" + key for key in many))
@@ -108,7 +108,7 @@ async def test_retried_write_reuses_its_ciphertext_until_the_keyring_changes() -
     assert write.seal_operations(newer, ENTROPY) != first
 
 
-async def test_failed_compare_determines_the_type_of_conflict_error() -> None:
+async def test_type_of_conflict_error_depends_on_which_precondition_failed() -> None:
     create, require, guard = Absent(b"c"), Unchanged(b"r", 4), Unchanged(b"g", 2)
     write = build_pending(
         compares=(create, require), guards=(guard,), creates=frozenset({b"c"}), puts=(b"c",)
@@ -143,7 +143,7 @@ async def test_completing_a_cancelled_write_has_no_effect() -> None:
     ("puts", "size", "fits"),
     [(1, 10, True), (124, 10, True), (125, 10, False), (3, 480_000, False)],
 )
-async def test_write_too_large_for_the_engine_is_detected_before_sending(
+async def test_write_too_large_for_the_storage_engine_is_detected_before_sending(
     puts: int, size: int, *, fits: bool
 ) -> None:
     write = build_pending(puts=tuple(b"%d" % n for n in range(puts)), size=size)

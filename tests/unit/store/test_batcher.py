@@ -1,4 +1,4 @@
-"""Tests how the store batches writes, and how it recovers when the engine's replies are lost."""
+"""Tests how the store batches writes, and recovers when the storage engine's replies are lost."""
 
 import asyncio
 
@@ -102,7 +102,7 @@ async def test_a_lost_transaction_is_sent_again(lab: StoreFixture) -> None:
 
 
 @pytest.mark.parametrize("applied", [True, False])
-async def test_unresolved_write_raises_outcome_unknown_and_keeps_the_chain_valid(
+async def test_unconfirmed_write_raises_outcome_unknown_and_keeps_the_audit_chain_valid(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch, *, applied: bool
 ) -> None:
     monkeypatch.setattr(batcher, "RESOLVE_RETRY_S", 0.01)
@@ -120,7 +120,7 @@ async def test_unresolved_write_raises_outcome_unknown_and_keeps_the_chain_valid
     assert ("n1" in store.view.nodes) is applied
 
 
-async def test_writes_use_the_second_audit_chain_while_an_outcome_is_unknown(
+async def test_new_writes_use_another_audit_chain_while_an_earlier_write_is_unconfirmed(
     lab: StoreFixture,
 ) -> None:
     engine, store = await open_unreliable_store(lab)
@@ -152,7 +152,10 @@ async def test_one_transaction_is_under_way_at_a_time(lab: StoreFixture) -> None
 async def queue_behind_slow_commit(
     lab: StoreFixture, callers: int
 ) -> tuple[SealedStore, asyncio.Task[int]]:
-    """Queue a write during a slow transaction of `callers` writes; return store and task."""
+    """Start a slow transaction of `callers` writes, and queue one more write behind it.
+
+    Return the store and the asyncio task of the queued write.
+    """
     engine, store = await open_unreliable_store(lab)
     transact, queued = engine.transact, []
 
@@ -169,7 +172,7 @@ async def queue_behind_slow_commit(
     return store, queued[0]
 
 
-async def test_queued_write_waits_to_share_a_commit_with_many_recent_writers(
+async def test_write_queued_behind_a_large_batch_waits_for_more_writes_to_share_its_commit(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
@@ -178,7 +181,7 @@ async def test_queued_write_waits_to_share_a_commit_with_many_recent_writers(
     assert len(set(await asyncio.gather(queued, *again))) == 1
 
 
-async def test_queued_write_is_sent_even_if_recent_writers_do_not_write_again(
+async def test_write_queued_behind_a_large_batch_is_sent_even_if_no_more_writes_arrive(
     lab: StoreFixture,
 ) -> None:
     store, queued = await queue_behind_slow_commit(lab, batcher.MANY_CALLERS)
@@ -284,7 +287,7 @@ async def test_write_with_only_an_audit_entry_is_stored(
     assert list_resources(await read_audit_records(lab, store)) == ["refused"]
 
 
-async def test_audit_records_list_every_written_generation(
+async def test_audit_records_list_every_record_version_that_was_written(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     await store.commit(build_write("n1"))

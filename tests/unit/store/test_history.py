@@ -1,4 +1,4 @@
-"""Rollback detection: which states may follow earlier ones of the same key."""
+"""Tests detecting a rollback by comparing a record with its previously seen versions."""
 
 import pytest
 
@@ -12,7 +12,7 @@ LASTING = sorted(set(Kind) - RETURNING)
 
 
 def build_history(kind: Kind, *states: tuple[int, bytes]) -> History:
-    """Return a history that admitted the given (generation, ciphertext) states."""
+    """Return a history that has seen the given (generation, ciphertext) versions of one record."""
     seen = History()
     for generation, sealed in states:
         assert seen.admit(kind, KEY, generation, sealed) is None
@@ -20,17 +20,17 @@ def build_history(kind: Kind, *states: tuple[int, bytes]) -> History:
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_higher_generation_is_accepted(kind: Kind) -> None:
+def test_record_with_a_higher_generation_number_is_accepted(kind: Kind) -> None:
     assert build_history(kind, (1, b"a"), (2, b"b")).admit(kind, KEY, 3, b"c") is None
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_the_same_state_may_be_seen_again(kind: Kind) -> None:
+def test_seeing_the_same_record_version_twice_is_not_a_rollback(kind: Kind) -> None:
     assert build_history(kind, (1, b"a"), (2, b"b")).admit(kind, KEY, 2, b"b") is None
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_a_lower_generation_is_a_rollback(kind: Kind) -> None:
+def test_record_with_a_lower_generation_number_is_reported_as_a_rollback(kind: Kind) -> None:
     assert (
         build_history(kind, (1, b"a"), (2, b"b")).admit(kind, KEY, 1, b"a")
         == "a generation went back"
@@ -38,11 +38,11 @@ def test_a_lower_generation_is_a_rollback(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_same_generation_with_different_content_is_rejected(kind: Kind) -> None:
+def test_record_with_the_same_generation_number_but_different_content_is_rejected(kind: Kind):
     assert build_history(kind, (1, b"a")).admit(kind, KEY, 1, b"b") is not None
 
 
-def test_a_refused_state_is_not_remembered() -> None:
+def test_rejected_record_version_is_not_added_to_the_history() -> None:
     seen = build_history(Kind.NODE, (5, b"a"))
     assert seen.admit(Kind.NODE, KEY, 4, b"b") is not None
     assert seen.admit(Kind.NODE, KEY, 5, b"a") is None
@@ -56,7 +56,7 @@ def test_removed_record_with_a_single_use_id_cannot_reappear(kind: Kind) -> None
 
 
 @pytest.mark.parametrize("kind", sorted(RETURNING))
-def test_removed_record_with_a_reusable_id_may_return_at_higher_generation(kind: Kind) -> None:
+def test_removed_record_with_a_reusable_id_may_return_with_a_higher_generation_number(kind: Kind):
     seen = build_history(kind, (1, b"a"), (7, b"b"))
     seen.remove(KEY)
     assert seen.floor(KEY) == 7
@@ -80,7 +80,7 @@ def test_record_recreated_by_a_lagging_manager_is_accepted() -> None:
     assert seen.admit(Kind.NAME, KEY, 104, b"b") is not None
 
 
-def test_recreation_after_a_missed_removal_needs_a_reusable_id() -> None:
+def test_record_recreated_after_an_unseen_removal_is_accepted_only_with_a_reusable_id() -> None:
     assert (
         build_history(Kind.NODE, (1, b"a")).admit(Kind.NODE, KEY, 2, b"b", recreated=True)
         is not None
@@ -90,14 +90,14 @@ def test_recreation_after_a_missed_removal_needs_a_reusable_id() -> None:
     )
 
 
-def test_low_generation_is_rejected_once_a_keys_history_is_full() -> None:
+def test_recreated_record_with_an_old_generation_number_is_rejected_if_history_is_full() -> None:
     states = [(number, b"%d" % number) for number in range(100, 100 + history.MAX_SEALS)]
     seen = build_history(Kind.NAME, *states)
     seen.remove(KEY)
     assert seen.admit(Kind.NAME, KEY, 100, b"new") is not None
 
 
-def test_the_oldest_removals_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollback_detection_forgets_the_oldest_removed_records(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(history, "MAX_REMOVED", 2)
     seen = History()
     for key in (b"1", b"2", b"3"):

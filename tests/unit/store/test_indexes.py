@@ -1,4 +1,4 @@
-"""Tasks that open rollouts hold back, and the nodes that a change of a rollout affects."""
+"""Tests which tasks an unfinished rollout keeps on an old version, and which nodes it affects."""
 
 from collections.abc import Iterator
 
@@ -37,7 +37,7 @@ def build_task(node: NodeId) -> TaskRecord:
 
 
 def build_rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
-    """Return the rollout of a rotation from version 1 that has reached node ONE, but not TWO."""
+    """Return a rollout that has replaced version 1 of a secret on node ONE, but not yet on TWO."""
     record = RolloutRecord(
         id=rollout_id,
         what=RolloutKind.ROTATE,
@@ -54,12 +54,12 @@ def build_rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
 
 
 def list_held_versions(*rollouts: RolloutRecord) -> list[int | None]:
-    """Return the version at which the rollouts hold the tasks on the nodes ONE, TWO and NEW."""
+    """Return the old secret version that the rollouts keep on each of nodes ONE, TWO and NEW."""
     holds = RolloutHolds(rollouts)
     return [holds.version(build_task(node), SECRET) for node in (ONE, TWO, NEW)]
 
 
-def test_rollout_holds_waiting_and_new_tasks_at_the_old_version() -> None:
+def test_rollout_keeps_waiting_and_new_tasks_on_the_old_secret_version() -> None:
     assert list_held_versions(build_rotation()) == [None, 1, 1]
     assert list_held_versions(build_rotation(canary_passed=True)) == [None, 1, None]
     assert list_held_versions(build_rotation(canary_passed=True, state=RolloutState.PAUSED)) == [
@@ -70,12 +70,12 @@ def test_rollout_holds_waiting_and_new_tasks_at_the_old_version() -> None:
     assert RolloutHolds([build_rotation()]).version(build_task(TWO), SecretId("other")) is None
 
 
-def test_rollout_target_can_be_held_at_its_own_old_version() -> None:
+def test_rollout_can_keep_different_tasks_on_different_old_versions() -> None:
     targets = (RolloutTarget(SERVICE, ONE, before=3), RolloutTarget(SERVICE, TWO))
     assert list_held_versions(build_rotation(targets=targets)) == [3, 1, 1]
 
 
-def test_finished_reverting_or_unstaged_rollout_holds_no_task() -> None:
+def test_finished_reverting_or_all_at_once_rollout_keeps_no_task_on_an_old_version() -> None:
     assert (
         list_held_versions(build_rotation(finished_at=9.0, state=RolloutState.FINISHED))
         == [None] * 3
@@ -85,7 +85,9 @@ def test_finished_reverting_or_unstaged_rollout_holds_no_task() -> None:
 
 
 def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
-    """Both rollouts change in the same revision, so the index can see them in either order."""
+    """One transaction can end a rollout and start the next, and the index may see those two changes
+    in either order.
+    """
     older, newer = build_rotation("older"), build_rotation("newer", before_version=VersionNumber(4))
     over = msgspec.structs.replace(older, finished_at=9.0, state=RolloutState.SUPERSEDED)
     for order in ((over, newer), (newer, over)):
@@ -102,7 +104,7 @@ def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
 def build_update(
     rollout_id: str = "r1", *, references: tuple[SecretReference, ...]
 ) -> RolloutRecord:
-    """Return the rollout of a service update whose old spec, number 7, has these references."""
+    """Return the rollout of a service update whose old spec has the given secret references."""
     return build_rotation(
         rollout_id,
         what=RolloutKind.SERVICE,
@@ -118,7 +120,7 @@ def build_reference(secret_id: SecretId) -> SecretReference:
     return SecretReference(secret_id=secret_id, source="db", target="db")
 
 
-def test_uid_and_secrets_of_a_rollouts_old_spec_are_indexed() -> None:
+def test_uid_and_secrets_of_a_services_previous_spec_are_indexed_during_a_rollout() -> None:
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     found = holds.spec(build_task(TWO))
     assert found is not None
@@ -129,7 +131,7 @@ def test_uid_and_secrets_of_a_rollouts_old_spec_are_indexed() -> None:
     assert holds.services_holding(SecretId("other")) == frozenset()
 
 
-def test_index_of_held_secrets_follows_the_newest_open_rollout() -> None:
+def test_index_of_secrets_kept_for_a_service_uses_only_its_newest_unfinished_rollout() -> None:
     other = SecretId("other")
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     newer = build_update("newer", references=(build_reference(other),))
@@ -143,7 +145,7 @@ def test_index_of_held_secrets_follows_the_newest_open_rollout() -> None:
 
 
 class CountedReferences(tuple[SecretReference, ...]):
-    """References that count how often they are iterated."""
+    """A service's secret references, which count how often they are iterated."""
 
     __slots__ = ()
     looks = 0
@@ -153,8 +155,8 @@ class CountedReferences(tuple[SecretReference, ...]):
         return super().__iter__()
 
 
-def test_lookup_of_services_holding_a_secret_scans_no_specs() -> None:
-    """A scan would slow down every listing of secrets while many rollouts are open."""
+def test_finding_services_whose_rollout_still_needs_a_secret_scans_no_service_specs() -> None:
+    """Scanning service specs would slow every listing of secrets while many rollouts run."""
     holds = RolloutHolds([build_update(references=CountedReferences([build_reference(SECRET)]))])
     CountedReferences.looks = 0
     for number in range(100):
@@ -163,7 +165,7 @@ def test_lookup_of_services_holding_a_secret_scans_no_specs() -> None:
     assert CountedReferences.looks == 0
 
 
-def test_rollout_change_affects_only_nodes_that_it_holds_or_releases() -> None:
+def test_rollout_change_affects_only_nodes_that_start_or_stop_waiting_for_the_update() -> None:
     before = build_rotation()
     released = tuple(msgspec.structs.replace(t, released_at=6.0) for t in before.targets)
     assert nodes_moved(before, build_rotation(targets=released)) == (frozenset({TWO}), False)

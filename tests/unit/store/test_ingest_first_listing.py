@@ -31,7 +31,7 @@ from tests.harness.fakes.entropy import SeededEntropy
 
 
 class CompactedEngine(UnreliableEngine):
-    """Wraps a real engine whose history is compacted during the first listing."""
+    """Wraps a storage engine to simulate a compaction while the store first loads its records."""
 
     def __init__(
         self, lab: StoreFixture, after: int, meanwhile: Callable[[], Awaitable[None]]
@@ -41,7 +41,9 @@ class CompactedEngine(UnreliableEngine):
         self._meanwhile = meanwhile
 
     async def list_page(self, *args: object, **kwargs: object) -> Page:
-        """Forward the call; raise Compacted once."""
+        """Return a page of records from the wrapped engine, except that one call raises
+        `Compacted`.
+        """
         self._left -= 1
         if self._left == 0:
             await self._meanwhile()
@@ -68,7 +70,7 @@ async def test_initial_load_restarts_after_a_compaction(lab: StoreFixture, after
 
 
 class StallingEngine(UnreliableEngine):
-    """Wraps a real engine, and fails `pages` page reads, starting with read number `after`."""
+    """Wraps a storage engine so that `pages` page reads fail, starting with read number `after`."""
 
     def __init__(self, lab: StoreFixture, *, after: int, pages: int) -> None:
         super().__init__(lab.engine)
@@ -76,7 +78,7 @@ class StallingEngine(UnreliableEngine):
         self.page_reads = 0
 
     async def list_page(self, *args: object, **kwargs: object) -> Page:
-        """Forward the call, or fail while the engine is stalled."""
+        """Return a page of records from the wrapped engine, or fail during the simulated outage."""
         self.page_reads += 1
         if self.page_reads in self._still:
             raise NoQuorum
@@ -139,7 +141,7 @@ async def test_garbage_collector_is_reenabled_after_a_failed_load(lab: StoreFixt
 async def test_closed_store_is_garbage_collected(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager that changes its engine must not keep two stores in memory."""
+    """A manager opens a new store when it switches storage engines; the old one must be freed."""
     monkeypatch.setattr(ingest, "FREEZE_RECORDS", 1)
     store = await SealedStore.open(
         lab.engine,

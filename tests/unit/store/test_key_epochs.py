@@ -1,5 +1,4 @@
-"""Key epochs: the first keyring, a key rotation on running managers, and destroying an old
-epoch."""
+"""Tests creating, rotating and destroying the store's encryption keys, called key epochs."""
 
 import asyncio
 
@@ -46,7 +45,7 @@ async def trim_audit(lab: StoreFixture, store: SealedStore) -> None:
         await lab.write_raw(*(Delete(entry.key) for entry in page.entries))
 
 
-async def test_a_store_is_initialised_once(lab: StoreFixture) -> None:
+async def test_store_cannot_be_initialised_twice(lab: StoreFixture) -> None:
     before = await load_wrapped_keyring(lab.engine)
     other = new_keyring(lab.entropy)
     with pytest.raises(AlreadyExists):
@@ -60,14 +59,14 @@ async def test_a_store_is_initialised_once(lab: StoreFixture) -> None:
     assert await load_wrapped_keyring(lab.engine) == before
 
 
-async def test_the_wrapped_keyring_opens_the_store(lab: StoreFixture) -> None:
+async def test_store_can_be_opened_with_its_saved_encrypted_keyring(lab: StoreFixture) -> None:
     wrapped = await load_wrapped_keyring(lab.engine)
     assert wrapped is not None
     store = await lab.open(keyring=Keyring.unwrap(lab.root_key, wrapped))
     assert store.cluster == build_cluster_record()
 
 
-async def test_every_manager_learns_a_new_epoch(lab: StoreFixture) -> None:
+async def test_every_manager_gets_the_new_encryption_key_after_a_rotation(lab: StoreFixture):
     first, second = await lab.open("m1"), await lab.open("m2")
     await fill_store(first, 5)
     await second.view.wait_for(await rotate_key(lab, first), 30)
@@ -79,7 +78,7 @@ async def test_every_manager_learns_a_new_epoch(lab: StoreFixture) -> None:
     assert (await lab.open("m3")).view.nodes.get("new") == stored
 
 
-async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(
+async def test_writes_in_flight_during_a_key_rotation_are_encrypted_with_the_new_key(
     lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -92,7 +91,7 @@ async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(
     assert second.view.faults == ()
 
 
-async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreFixture) -> None:
+async def test_concurrent_key_rotations_do_not_undo_each_other(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     results = await asyncio.gather(
         rotate_key(lab, first), rotate_key(lab, second), return_exceptions=True
@@ -101,7 +100,9 @@ async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreFixture) -
     assert any(isinstance(result, StaleVersion) for result in results)
 
 
-async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: StoreFixture) -> None:
+async def test_reencryption_moves_all_records_to_the_new_key_without_changing_their_content(
+    lab: StoreFixture,
+):
     store = await lab.open()
     await fill_store(store, 90)
     before = store.view.secrets["s"].record
@@ -122,7 +123,7 @@ async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: Store
     assert [done async for done in reseal(store)] == []
 
 
-async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: StoreFixture) -> None:
+async def test_interrupted_reencryption_resumes_despite_concurrent_writes(lab: StoreFixture):
     first, second = await lab.open("m1"), await lab.open("m2")
     await fill_store(first, 50)
     await second.view.wait_for(await rotate_key(lab, first), 30)
@@ -147,7 +148,7 @@ async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: Stor
     assert {s.epoch for s in first.view.nodes.values()} == {2}
 
 
-async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreFixture) -> None:
+async def test_old_encryption_key_can_be_destroyed_only_when_no_record_needs_it(lab: StoreFixture):
     store, other = await lab.open("m1"), await lab.open("m2")
     await fill_store(store, 10)
     await rotate_key(lab, store)
@@ -188,7 +189,7 @@ async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(
         await rotate_key(lab, store)
 
 
-async def test_number_of_table_scans_in_resealing_is_independent_of_batch_size(
+async def test_number_of_table_scans_during_reencryption_is_independent_of_batch_size(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open()

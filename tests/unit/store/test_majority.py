@@ -16,7 +16,7 @@ from tests.harness.simulation.skipping_loop import SkippingLoop
 
 
 class QuorumlessEngine:
-    """An engine whose reads time out; without a `leader` its status hangs too."""
+    """A fake storage engine whose reads time out. Without a `leader`, status calls hang too."""
 
     def __init__(self, leader: str | None) -> None:
         self._leader = leader
@@ -32,7 +32,7 @@ class QuorumlessEngine:
 
 
 @pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30)])
-def test_majority_counts_as_lost_later_if_a_leader_is_known(leader, after_s) -> None:
+def test_manager_waits_longer_to_declare_the_quorum_lost_if_it_knows_a_leader(leader, after_s):
     async def measure() -> float:
         state, loop = Majority(), asyncio.get_running_loop()
         began_s = loop.time()
@@ -47,7 +47,7 @@ def test_majority_counts_as_lost_later_if_a_leader_is_known(leader, after_s) -> 
         assert round(runner.run(measure())) == after_s
 
 
-async def test_process_stall_is_not_taken_for_a_lost_majority(monkeypatch) -> None:
+async def test_paused_process_is_not_mistaken_for_a_lost_quorum(monkeypatch) -> None:
     for name, seconds in (("TICK_S", 0.001), ("CUT_OFF_S", 0.02), ("LEADERLESS_S", 0.01)):
         monkeypatch.setattr(majority, name, seconds)
     state = Majority()
@@ -67,7 +67,7 @@ async def test_unrelated_timeout_is_not_converted_to_no_quorum() -> None:
 
 
 async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreFixture) -> None:
-    """Otherwise each write would time out, and might still take effect when the quorum returns."""
+    """A write sent without a quorum would time out, yet might still take effect later."""
     store = await lab.open("m1")
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
@@ -78,7 +78,7 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreFix
 
 
 @pytest.mark.parametrize("active", [1, 2, 3])
-async def test_give_way_fails_writes_only_if_other_managers_form_a_majority(
+async def test_manager_abandons_queued_writes_only_if_the_other_managers_form_a_majority(
     lab: StoreFixture, active
 ) -> None:
     store = await lab.open("m1")
@@ -98,7 +98,7 @@ async def test_give_way_fails_writes_only_if_other_managers_form_a_majority(
 
 
 @pytest.mark.parametrize("leader", ["", None, "m2"])
-def test_engine_is_reported_silent_only_if_its_status_call_hangs(leader) -> None:
+def test_storage_engine_is_reported_unresponsive_only_if_its_status_call_hangs(leader) -> None:
     async def is_silent() -> bool:
         silence = asyncio.Event()
         watch = MajorityWatch(QuorumlessEngine(leader), Majority(), silence.set)

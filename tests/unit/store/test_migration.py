@@ -43,7 +43,7 @@ async def read_content(engine: Engine, keyring: Keyring) -> Content:
 
 @dataclass
 class Migration:
-    """A filled store, and the empty engine and new keyring for its copy."""
+    """A store with sample records, plus an empty storage engine and a new keyring to copy it to."""
 
     lab: StoreFixture
     target: SqliteEngine
@@ -167,7 +167,9 @@ async def test_comparison_detects_a_missing_or_altered_record_in_the_copy(
     await copy.compare()
 
 
-async def test_an_engine_that_holds_a_store_is_not_written_over(migration: Migration) -> None:
+async def test_migration_does_not_overwrite_a_destination_that_already_has_a_store(
+    migration: Migration,
+):
     await migration.run()
     with pytest.raises(AlreadyExists):
         await migration.run()

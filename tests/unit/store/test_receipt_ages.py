@@ -1,4 +1,4 @@
-"""The cleanup of old receipts uses an index, which must give the same result as a full scan."""
+"""The cleanup of old delivery records uses an index, which must agree with a full scan."""
 
 import random
 
@@ -71,7 +71,7 @@ def predict_orphan_times(view: View, now_s: float) -> dict[str, float | None]:
     return after
 
 
-def test_indexed_receipt_sweep_matches_a_full_scan(seed: int) -> None:
+def test_indexed_cleanup_of_delivery_receipts_matches_a_full_scan(seed: int) -> None:
     draw, view, now_s = random.Random(seed), View(str.encode), 0.0
     keys = [(name, number) for name in SOURCES for number in range(4)]
     for turn in range(1_000):
@@ -93,7 +93,7 @@ def test_indexed_receipt_sweep_matches_a_full_scan(seed: int) -> None:
                 assert get_orphan_times(view) == expected
 
 
-def test_sweep_reads_only_the_unmarked_receipts_of_a_changed_secret(
+def test_cleanup_rereads_only_delivery_receipts_that_a_secret_change_could_make_obsolete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     view = View(str.encode)

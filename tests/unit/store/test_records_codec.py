@@ -27,7 +27,7 @@ NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"
         (Kind.CONFIG, {}),
     ],
 )
-def test_new_kinds_and_fields_are_refused_in_an_older_store_format(
+def test_new_record_types_and_fields_are_refused_in_an_older_store_format(
     kind: Kind, record: dict[str, object]
 ) -> None:
     plaintext = msgspec.msgpack.encode(record)
@@ -38,18 +38,18 @@ def test_new_kinds_and_fields_are_refused_in_an_older_store_format(
 
 
 @pytest.mark.parametrize("older", [FIRST_FORMAT, FORMAT_2])
-def test_a_field_of_format_3_is_refused_in_every_older_format(older: int) -> None:
+def test_field_added_in_store_format_3_is_refused_in_every_older_format(older: int) -> None:
     plaintext = msgspec.msgpack.encode({"later": 1})
     with pytest.raises(InvariantViolation, match="needs format 3"):
         check_writable(Kind.NODE, plaintext, older, NEW)
     check_writable(Kind.NODE, plaintext, FORMAT_3, NEW)
 
 
-def test_record_without_new_fields_is_writable_in_the_first_format() -> None:
+def test_record_without_new_fields_is_writable_in_store_format_1() -> None:
     check_writable(Kind.NODE, encode(build_node_record("n1")), FIRST_FORMAT, NEW)
 
 
-def test_every_entry_of_the_format_table_names_an_existing_kind_or_field() -> None:
+def test_table_of_store_formats_refers_only_to_existing_record_types_and_fields() -> None:
     for path in (path for paths in INTRODUCED.values() for path in paths):
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]
@@ -65,9 +65,10 @@ def _fields(found: object) -> tuple[msgspec.structs.FieldInfo, ...]:
     return ()
 
 
-def test_no_field_since_format_3_has_a_float_as_its_default() -> None:
-    """msgspec omits a default by identity. It would write an equal float, which an older format
-    refuses."""
+def test_no_field_added_since_store_format_3_has_a_float_default() -> None:
+    """msgspec omits a field only if its value is the very same object as its default. A float that
+    merely equals the default would be written, and older store formats refuse the field.
+    """
     for path in (*INTRODUCED[FORMAT_3], *INTRODUCED[FORMAT_4]):
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]

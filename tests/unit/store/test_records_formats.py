@@ -40,7 +40,7 @@ def _is_within(path: str, entries: Iterable[str]) -> bool:
 
 
 def _declared_format(path: str) -> int:
-    """Return the format from which `check_writable` lets a field be written."""
+    """Return the oldest store format in which `check_writable` allows the field at `path`."""
     numbers = (number for number, entries in INTRODUCED.items() if _is_within(path, entries))
     return max(numbers, default=GATED_BY_THEIR_WRITER.get(path, FIRST_FORMAT))
 
@@ -58,10 +58,11 @@ def test_no_field_of_a_released_format_is_removed_or_renamed() -> None:
     assert sorted(RELEASED.keys() - {declared.path for declared in FIELDS}) == []
 
 
-def test_field_added_to_an_older_record_is_omitted_at_its_default() -> None:
-    """If the default were written, the record could not be stored before `upgrade finish`.
+def test_new_field_of_an_existing_record_type_is_not_encoded_if_it_has_its_default() -> None:
+    """The store refuses new fields until `upgrade finish`, so writing a new field's default would
+    make the whole record unwritable.
 
-    The record must not be encoded as an array, where the format check cannot see the field.
+    Nor may the record be encoded as an array, because the store detects new fields by name.
     """
     added = {entry for entries in INTRODUCED.values() for entry in entries}
     added |= GATED_BY_THEIR_WRITER.keys()

@@ -68,7 +68,7 @@ def decode_fields(kind: Kind, fields: dict[str, object]) -> object:
     return codec.decode(kind, msgspec.msgpack.encode(fields))
 
 
-def test_records_are_read_and_written_as_the_releases_do() -> None:
+def test_records_with_secret_fields_keep_the_encoding_of_earlier_releases() -> None:
     for (kind, fields), released in zip(STORED, RELEASED["records"], strict=True):
         record = codec.decode(kind, bytes.fromhex(released))
         assert record == decode_fields(kind, fields)
@@ -85,7 +85,7 @@ def test_secret_fields_decode_to_their_stored_values() -> None:
     )
 
 
-def test_parked_unlock_and_recovery_keys_keep_their_released_json() -> None:
+def test_nested_unlock_and_recovery_keys_keep_the_json_encoding_of_earlier_releases() -> None:
     released = msgspec.json.encode({"unlock_keys": [UNLOCK], "recovery_keys": [RECOVERY]}).decode()
     parked = ParkedKeys(
         (cluster.UnlockKeyEntry(**{**UNLOCK, "verifier": SECRET}),),
@@ -141,7 +141,7 @@ def test_logging_the_fields_of_a_record_shows_no_key(
             assert find_secrets(), "the control: the same line with plain fields"
 
 
-def test_only_known_public_record_fields_are_plain_bytes() -> None:
+def test_only_record_fields_known_to_be_public_use_bytes_instead_of_secret_bytes() -> None:
     plain = [
         declared.path
         for kind, record in codec.RECORD_TYPES.items()

@@ -1,4 +1,4 @@
-"""Tests the sealed store on a real engine: conditional writes, reads, encryption and damage."""
+"""Tests the encrypted store on a real storage engine: writes, reads, encryption and damage."""
 
 import asyncio
 import contextlib
@@ -79,7 +79,7 @@ async def create_node(store: SealedStore, record: NodeRecord) -> Stored[NodeReco
     return stored
 
 
-async def test_a_committed_record_is_in_the_view_at_once(store: SealedStore) -> None:
+async def test_committed_record_is_immediately_readable_from_memory(store: SealedStore) -> None:
     revision = await store.commit(Write((Create(build_node_record("n1")),)))
     assert store.view.revision >= revision
     assert store.view.nodes.get("n1") == Stored(build_node_record("n1"), 1, revision, 1)
@@ -106,7 +106,7 @@ async def test_a_store_opened_later_shows_what_was_written(lab: StoreFixture) ->
     assert second.incarnation.unique == "first"
 
 
-async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> None:
+async def test_replacing_a_record_increments_its_generation_number(store: SealedStore) -> None:
     stored = await create_node(store, build_node_record("n1"))
     renamed = msgspec.structs.replace(stored.record, name="other")
     await store.commit(Write((Replace(stored, renamed),)))
@@ -154,7 +154,7 @@ async def test_removed_record_cannot_be_replaced(lab: StoreFixture) -> None:
 
 
 @pytest.mark.parametrize("changed", ["required", "absent"])
-async def test_a_write_whose_requirement_fails_changes_nothing(
+async def test_write_whose_precondition_fails_changes_nothing(
     store: SealedStore, changed: str
 ) -> None:
     stored = await create_node(store, build_node_record("n1"))
@@ -193,7 +193,7 @@ async def test_update_retries_conflicts_between_managers_until_it_succeeds(
     assert final.record.labels == {"count": "20"}
 
 
-async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -> None:
+async def test_many_concurrent_updates_of_one_record_all_succeed(store: SealedStore) -> None:
     await create_node(store, build_node_record("n1", name="0"))
 
     def count(view: View) -> Write:
@@ -210,7 +210,7 @@ async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -
 
 
 async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreFixture) -> None:
-    """Other managers and new callers bypass the retry queue, so an update can lose many races."""
+    """A retried update races with other managers and new callers, so it can lose many times."""
     rival = await lab.open("m1")
     await create_node(rival, build_node_record("n1", name="0"))
     lost: list[int] = []
@@ -239,7 +239,7 @@ async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreFixture
     assert final.record.name == "21"
 
 
-async def test_update_gives_up_after_its_attempts(store: SealedStore) -> None:
+async def test_update_fails_after_its_maximum_number_of_attempts(store: SealedStore) -> None:
     stored = await create_node(store, build_node_record("n1"))
     await store.commit(Write((Replace(stored, build_node_record("n1", name="b")),)))
     called = []
@@ -291,7 +291,7 @@ async def test_a_name_can_be_claimed_again_after_it_was_freed(lab: StoreFixture)
     assert second.view.faults == ()
 
 
-async def test_write_guarded_by_a_duty_fails_after_resigning_the_duty(
+async def test_write_that_requires_leadership_fails_after_the_manager_resigns(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     duty = await lab.engine.campaign("placement", "m1", 10.0)
@@ -303,7 +303,7 @@ async def test_write_guarded_by_a_duty_fails_after_resigning_the_duty(
     assert store.view.nodes.get("n2") is None
 
 
-async def test_a_barrier_returns_although_no_record_changed(
+async def test_read_barrier_returns_even_if_no_record_changed(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     duty = await lab.engine.campaign("placement", "m1", 10.0)
@@ -311,7 +311,7 @@ async def test_a_barrier_returns_although_no_record_changed(
     assert await store.barrier() <= store.view.revision
 
 
-async def test_a_barrier_shows_what_another_manager_acknowledged(lab: StoreFixture) -> None:
+async def test_read_barrier_makes_another_managers_completed_write_visible(lab: StoreFixture):
     first, second = await lab.open("m1"), await lab.open("m2")
     for number in range(20):
         await first.commit(Write((Create(build_node_record(f"n{number}")),)))
@@ -344,12 +344,12 @@ async def test_waiting_for_a_future_revision_times_out(store: SealedStore) -> No
         await store.view.wait_for(store.view.revision + 1, 0.01)
 
 
-async def test_a_value_that_does_not_exist_is_not_found(store: SealedStore) -> None:
+async def test_reading_a_missing_secret_value_raises_not_found(store: SealedStore) -> None:
     with pytest.raises(VersionNotFound):
         store.open_value("s", 1)  # type: ignore[arg-type]  # plain ids
 
 
-async def test_a_removed_value_is_gone(store: SealedStore) -> None:
+async def test_removed_secret_value_cannot_be_read(store: SealedStore) -> None:
     await store.commit(
         Write((Create(build_value_record("s", 1, b"v")), Create(build_value_record("s", 2, b"w"))))
     )
@@ -366,7 +366,7 @@ async def test_a_value_of_the_largest_size_is_stored(store: SealedStore) -> None
     assert store.open_value("s", 1).reveal() == largest  # type: ignore[arg-type]  # plain ids
 
 
-async def test_a_write_over_the_limits_is_refused_and_harms_no_other(store: SealedStore) -> None:
+async def test_oversized_write_is_refused_without_affecting_other_writes(store: SealedStore):
     many = Write(tuple(Create(build_node_record(f"n{number}")) for number in range(126)))
     huge = Write(tuple(Create(build_value_record("s", n, bytes(500_000))) for n in range(3)))
     small = Write((Create(build_node_record("small")),))
@@ -384,7 +384,7 @@ async def test_write_that_changes_a_record_twice_is_refused(store: SealedStore) 
         )
 
 
-async def test_the_engine_holds_no_plaintext(tmp_path: Path, lab: StoreFixture) -> None:
+async def test_storage_engine_contains_no_plaintext(tmp_path: Path, lab: StoreFixture) -> None:
     store = await lab.open("manager-canary")
     entry = AuditEntry(
         at=0.0, caller="caller-canary", action="action-canary", resource="res", allowed=True
@@ -412,7 +412,9 @@ async def test_store_keeps_its_records_when_the_database_is_reopened(
     assert len(again.view.audit_streams) == 2
 
 
-async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: StoreFixture) -> None:
+async def test_in_memory_records_are_reloaded_when_the_watch_falls_behind_a_compaction(
+    lab: StoreFixture,
+):
     store, other = await lab.open("m1"), await lab.open("m2")
     kept = await create_node(store, build_node_record("kept"))
     gone = await create_node(store, build_node_record("gone"))
@@ -458,7 +460,7 @@ async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: St
 async def test_record_with_a_reusable_id_can_be_removed_and_recreated(
     lab: StoreFixture, record: Record
 ) -> None:
-    """Neither running managers nor a newly started manager take the new record for a replay."""
+    """No manager, running or newly started, may mistake a recreated record for a replay attack."""
     first, second = await lab.open("m1"), await lab.open("m2")
     for store in (first, second, first):
         await store.commit(Write((Create(record),)))
@@ -485,7 +487,7 @@ async def test_id_of_a_removed_node_cannot_be_reused(store: SealedStore) -> None
 
 
 class LaggingEngine:
-    """An engine wrapper whose watch delivers nothing until the first call of `barrier`."""
+    """Wraps a storage engine, and withholds its watch events until `barrier` is first called."""
 
     def __init__(self, lab: StoreFixture) -> None:
         self._engine = lab.engine
@@ -504,7 +506,7 @@ class LaggingEngine:
             yield batch
 
 
-async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreFixture) -> None:
+async def test_manager_catches_up_to_the_store_revision_that_a_caller_has_seen(lab: StoreFixture):
     port = LaggingEngine(lab)
     first, behind = await lab.open("m1"), await lab.open("m2", engine=port)
     seen = first.revision(await first.commit(Write((Create(build_node_record("n1")),))))
@@ -530,7 +532,7 @@ async def test_catch_up_fails_if_the_caller_saw_a_newer_store(
         await store.catch_up(seen)
 
 
-async def test_commit_that_never_reaches_the_view_raises_outcome_unknown(
+async def test_commit_that_never_appears_in_memory_raises_outcome_unknown(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open(engine=LaggingEngine(lab))
@@ -541,7 +543,7 @@ async def test_commit_that_never_reaches_the_view_raises_outcome_unknown(
         await store.mark()
 
 
-async def test_update_retries_only_after_the_view_shows_the_conflict(
+async def test_update_retries_only_after_the_conflicting_write_is_visible_in_memory(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     behind, decisions = await lab.open("m2", engine=LaggingEngine(lab)), []
@@ -573,7 +575,7 @@ async def test_empty_write_is_skipped_but_audit_only_write_is_committed(
     )
 
 
-async def test_writes_and_barriers_fail_at_once_without_a_majority(store: SealedStore) -> None:
+async def test_writes_and_read_barriers_fail_immediately_without_a_quorum(store: SealedStore):
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
         await store.commit(Write((Create(build_node_record("n1")),)))
@@ -581,7 +583,7 @@ async def test_writes_and_barriers_fail_at_once_without_a_majority(store: Sealed
         await store.barrier()
 
 
-async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreFixture) -> None:
+async def test_secret_value_altered_or_moved_in_storage_is_not_returned(lab: StoreFixture) -> None:
     store = await lab.open()
     for number, content in (
         (1, encode(build_value_record("other", 1, b"v"))),
@@ -600,7 +602,7 @@ async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreFixture
 
 
 @pytest.mark.parametrize("damaged", ["the record", "the keyring", "another record"])
-async def test_damage_stops_only_the_writes_that_depend_on_it(
+async def test_damaged_record_blocks_only_the_writes_that_depend_on_it(
     lab: StoreFixture, damaged: str
 ) -> None:
     store = await lab.open()
@@ -612,7 +614,7 @@ async def test_damage_stops_only_the_writes_that_depend_on_it(
     assert store.view.faults
 
 
-async def test_keyring_can_be_replaced_within_a_write_and_under_a_new_root_key(
+async def test_keyring_can_be_replaced_as_part_of_a_write_and_with_a_new_root_key(
     lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -644,7 +646,9 @@ async def test_a_store_without_a_cluster_record_is_unavailable(store: SealedStor
         _ = store.cluster
 
 
-async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreFixture) -> None:
+async def test_closing_the_store_ends_its_background_tasks_and_pending_read_barriers(
+    lab: StoreFixture,
+):
     called = asyncio.Event()
 
     class Silent(LaggingEngine):
@@ -663,7 +667,9 @@ async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreFi
     assert left == set()
 
 
-async def test_failure_raises_the_exception_that_stopped_the_store(lab: StoreFixture) -> None:
+async def test_awaiting_store_failure_raises_the_exception_that_stopped_the_store(
+    lab: StoreFixture,
+):
     class Broken(LaggingEngine):
         def watch(self, *arguments: Any):
             raise ZeroDivisionError
@@ -674,8 +680,10 @@ async def test_failure_raises_the_exception_that_stopped_the_store(lab: StoreFix
     assert stopped.group_contains(ZeroDivisionError)
 
 
-async def test_updates_queue_only_after_conflicts(store: SealedStore) -> None:
-    """Always queueing would delay unrelated updates. Never queueing would repeat many conflicts."""
+async def test_updates_run_one_at_a_time_only_after_they_conflict(store: SealedStore) -> None:
+    """Running all updates one at a time would delay unrelated ones, but retrying conflicting
+    updates concurrently would make them conflict again.
+    """
     seen = []
 
     def create(name: str, view: View) -> Write:

@@ -38,7 +38,7 @@ def seal_put(write: Pending, place: int) -> bytes:
     return found
 
 
-async def test_cached_plaintext_needs_the_matching_key_and_ciphertext() -> None:
+async def test_plaintext_cache_hits_only_if_storage_key_and_ciphertext_both_match() -> None:
     own, write = OwnWrites(), build_pending(b"a", b"b")
     own.expect(write)
     first, second = seal_put(write, 0), seal_put(write, 1)
@@ -60,13 +60,13 @@ async def test_modified_ciphertext_misses_the_plaintext_cache() -> None:
     assert own.get_plaintext(b"a", bytes_) == b"contenta", "the control"
 
 
-async def test_unsealed_write_is_not_in_the_plaintext_cache() -> None:
+async def test_write_that_is_not_yet_encrypted_is_not_in_the_plaintext_cache() -> None:
     own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     assert own.get_plaintext(b"a", b"") is None
 
 
-async def test_resealing_a_write_drops_its_old_ciphertext_from_the_cache() -> None:
+async def test_reencrypting_a_write_drops_its_old_ciphertext_from_the_cache() -> None:
     own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     before = seal_put(write, 0)
@@ -74,7 +74,7 @@ async def test_resealing_a_write_drops_its_old_ciphertext_from_the_cache() -> No
     assert own.get_plaintext(b"a", before) is None
 
 
-async def test_forgetting_a_write_keeps_a_later_write_of_the_same_key_cached() -> None:
+async def test_dropping_a_write_from_the_cache_keeps_a_later_write_to_the_same_key() -> None:
     own, first, second = OwnWrites(), build_pending(b"a"), build_pending(b"a", plaintext=b"later")
     own.expect(first)
     own.expect(second)

@@ -1,4 +1,4 @@
-"""The check at a manager's start finds records that were changed in a stopped engine."""
+"""A manager's startup check detects records that were tampered with while it was stopped."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 async def write_history(store: SealedStore) -> None:
-    """Create ten nodes and a name, remove a node and the name, and create the name again."""
+    """Create ten nodes and a name record; remove one node; remove and recreate the name record."""
     name = NameRecord(id="node/a", owner="n1")
     for number in range(10):
         await store.commit(Write((Create(build_node_record(f"n{number}")),)))
@@ -95,7 +95,7 @@ async def test_start_check_detects_deleted_audit_records(
     assert "audit" in await list_faults_at_start(lab)
 
 
-async def test_barrier_detects_a_rolled_back_engine(lab: StoreFixture) -> None:
+async def test_read_barrier_detects_a_rolled_back_storage_engine(lab: StoreFixture) -> None:
     class Restored:
         back = False
 

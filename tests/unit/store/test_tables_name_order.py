@@ -12,7 +12,7 @@ from strongroom.cluster.store.view import Stored, View
 
 
 class CountedName(str):
-    """A name that counts comparisons."""
+    """A record name that counts how often it is compared, to measure the cost of sorting."""
 
     __slots__ = ()
     compared = 0
@@ -34,7 +34,7 @@ def list_nodes(view: View, after: str = "", prefix: str = "") -> list[tuple[str,
     return [(stored.record.name, stored.record.id) for stored in found]
 
 
-def test_name_order_follows_creation_removal_and_renaming(seed: int) -> None:
+def test_records_stay_sorted_by_name_after_creation_removal_and_renaming(seed: int) -> None:
     draw, view, known = random.Random(seed), View(str.encode), dict[str, str]()
     for turn in range(500):
         record_id, name = f"n{draw.randrange(40)}", f"{draw.choice('ab')}{draw.randrange(15)}"
@@ -53,7 +53,7 @@ def test_name_order_follows_creation_removal_and_renaming(seed: int) -> None:
             assert [name for name, _ in list_nodes(view, after, "b1")] == expected
 
 
-def test_an_evicted_node_and_its_successor_share_a_name() -> None:
+def test_evicted_node_and_new_node_with_the_same_name_are_both_listed() -> None:
     view = View(str.encode)
     put_node(view, "old", "n1")
     assert list_nodes(view) == [("n1", "old")]
@@ -87,7 +87,7 @@ def test_listing_a_record_kind_with_an_integrity_fault_fails() -> None:
         view.nodes.by_name()
 
 
-def test_name_order_refuses_records_without_a_name() -> None:
+def test_sorting_by_name_is_refused_for_records_without_a_name() -> None:
     operator = OperatorRecord(id="n1", role=OperatorRole.ADMIN, created_at=0.0)
     with pytest.raises(InvariantViolation):
         NameOrder([operator])

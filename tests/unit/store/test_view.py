@@ -78,7 +78,7 @@ def list_ids(stored: tuple[Stored[Record], ...]) -> list[str]:
     return [row.record.id for row in stored]
 
 
-def test_an_object_is_found_by_its_name_whatever_the_case(view: View) -> None:
+def test_lookup_by_name_is_case_insensitive(view: View) -> None:
     put_records(
         view,
         build_secret_record("s1", 1),
@@ -103,19 +103,19 @@ def test_tasks_are_found_by_node_and_by_service(view: View) -> None:
     assert view.tasks_of_node(NodeId("n9")) == ()
 
 
-def test_receipts_are_found_by_node_and_by_task(view: View) -> None:
+def test_delivery_receipts_are_found_by_node_and_by_task(view: View) -> None:
     put_records(view, build_receipt("a", "n1"), build_receipt("b", "n1"), build_receipt("a", "n2"))
     assert list_ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b"]
     assert list_ids(view.receipts_of_task(ServiceId("a"), NodeId("n2"))) == ["s/1/n2/a"]
 
 
-def test_dropped_receipt_is_indexed_by_node_but_not_by_task(view: View) -> None:
+def test_delivery_receipt_of_a_secret_the_node_deleted_is_indexed_by_node_but_not_task(view: View):
     put_records(view, msgspec.structs.replace(build_receipt("a", "n1"), dropped_at=1.0))
     assert list_ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a"]
     assert view.receipts_of_task(ServiceId("a"), NodeId("n1")) == ()
 
 
-def test_receipt_is_pending_until_it_is_acked_or_dropped(view: View) -> None:
+def test_delivery_is_pending_until_the_node_acknowledges_or_deletes_the_secret(view: View) -> None:
     waiting = [build_receipt(service_id, "n1") for service_id in ("a", "b", "c")]
     put_records(view, *waiting, build_receipt("a", "n2"))
     assert list_ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b", "s/1/n1/c"]
@@ -124,7 +124,7 @@ def test_receipt_is_pending_until_it_is_acked_or_dropped(view: View) -> None:
     assert list_ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/c"]
 
 
-def test_services_are_found_by_secrets_of_current_and_previous_spec(view: View) -> None:
+def test_service_is_found_by_any_secret_in_its_current_or_previous_spec(view: View) -> None:
     put_records(
         view,
         build_service("v1", "s1"),
@@ -136,7 +136,7 @@ def test_services_are_found_by_secrets_of_current_and_previous_spec(view: View) 
     assert list_ids(view.services_referring_to(SecretId("s1"))) == ["v1"]
 
 
-def test_a_table_iterates_over_ids(view: View) -> None:
+def test_iterating_over_a_table_yields_record_ids(view: View) -> None:
     put_records(view, build_node_record("n1"), build_node_record("n2"))
     assert list(view.nodes) == ["n1", "n2"]
     assert len(view.nodes) == 2
@@ -144,7 +144,7 @@ def test_a_table_iterates_over_ids(view: View) -> None:
     assert list_ids(view.nodes.values()) == ["n1", "n2"]
 
 
-def test_every_kind_but_values_has_a_table(view: View) -> None:
+def test_every_record_type_except_secret_values_has_an_in_memory_table(view: View) -> None:
     for kind in Kind:
         if kind is not Kind.SECRET_VALUE:
             assert view.table(kind).kind is kind
@@ -167,7 +167,7 @@ def test_subscriber_gets_each_revision_once_until_it_unsubscribes(view: View) ->
     assert changes[1].changed == ((Kind.NODE, "n1", before, after),)
 
 
-def test_integrity_fault_blocks_reads_of_that_record_kind_only(view: View) -> None:
+def test_integrity_fault_in_one_record_type_blocks_reads_of_only_that_type(view: View) -> None:
     put_records(view, build_node_record("n1"), build_secret_record("s1", 1), build_task("a", "n1"))
     view.report_fault(Kind.NODE, "went back")
     reads: list[Callable[[], object]] = [
@@ -187,7 +187,7 @@ def test_integrity_fault_blocks_reads_of_that_record_kind_only(view: View) -> No
     assert view.faults == ((Kind.NODE, "went back"),)
 
 
-def test_a_fault_of_the_whole_store_blocks_reads_of_every_kind(view: View) -> None:
+def test_store_wide_integrity_fault_blocks_reads_of_every_record_type(view: View) -> None:
     view.report_fault(ALL_KINDS, "went back")
     for kind in Kind:
         with pytest.raises(IntegrityError):

@@ -33,7 +33,7 @@ def change_document(place: tuple[str | int, ...], change: Any) -> dict[str, Any]
     return document
 
 
-def test_no_client_of_the_last_release_breaks() -> None:
+def test_api_has_no_breaking_change_since_the_last_release() -> None:
     assert breaking_changes(json.loads(RELEASED.read_text()), openapi_document()) == []
 
 

@@ -34,7 +34,7 @@ def test_page_shows_exercise_and_collapses_hints_and_solution(task) -> None:
 
 
 @each_exercise
-def test_page_without_solutions_has_only_the_hints(task) -> None:
+def test_workbook_page_built_without_solutions_still_has_hints(task) -> None:
     page = extract_words(remove_solutions(exercise_page(task)))
     assert [text for text in list_spoilers(task) if text in page] == []
     assert all(extract_words(hint) in page for _, hint in task.hints)
@@ -49,7 +49,7 @@ def test_page_without_solutions_has_only_the_hints(task) -> None:
         ("move-it", set()),
     ],
 )
-def test_page_names_the_software_that_its_exercise_needs(name, needs) -> None:
+def test_workbook_page_lists_the_software_that_its_exercise_needs(name, needs) -> None:
     (line,) = re.findall(r"\*\*Needs:.*", exercise_page(task_named(name)))
     assert set(re.findall(r"\b(?:etcd|git|extra)\b", line)) == needs
 
@@ -75,7 +75,7 @@ def test_workbook_directory_contains_exactly_the_generated_pages() -> None:
 
 
 @pytest.mark.parametrize("lesson", [FIVE_IDEAS, LEAKS])
-def test_lesson_and_workbook_link_its_exercises_in_order(lesson) -> None:
+def test_lesson_plan_and_workbook_index_link_to_the_lessons_exercises_in_order(lesson) -> None:
     linked = re.findall(r"\(\.\./workbook/([\w-]+)\.md\)", read_plan(lesson))
     assert list(dict.fromkeys(linked)) == list_exercises(lesson)
     (line,) = (line for line in index_page().splitlines() if lesson in line)

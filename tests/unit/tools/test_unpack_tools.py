@@ -67,7 +67,7 @@ def write_etcd(path, version):
 
 
 class System:
-    """An empty checkout on a system that has only basic programs."""
+    """A simulated Linux system with only basic programs and an empty project checkout."""
 
     def __init__(self, place, name):
         self.place, self.name, self.bin = place, name, place / "bin"
@@ -83,7 +83,7 @@ class System:
             (self.bin / name).symlink_to(found)
 
     def offer_etcd(self, version="3.5.16"):
-        """Give the system its package manager, and a repository with etcd."""
+        """Give the simulated system a package manager whose repository has this version of etcd."""
         content = self.place / "content"
         write_etcd(
             content / ("usr/sbin" if self.name == "opensuse" else "usr/bin") / "etcd", version
@@ -98,7 +98,7 @@ class System:
             write_program(self.bin / name, body)
 
     def _offer_by_apt(self, content):
-        """Write a repository and sources for it. apt has no lists, as before `apt-get update`."""
+        """Create a local apt repository and its sources entry, without running `apt-get update`."""
         self.link_programs("apt-get", "dpkg", "dpkg-deb")
         control = (
             "Package: etcd-server\nVersion: 1\nArchitecture: all\nMaintainer: x\nDescription: x\n"
@@ -138,7 +138,7 @@ class System:
 
 
 @pytest.mark.parametrize("name", ["debian", "ubuntu", "mint", "fedora", "opensuse", "arch"])
-def test_distributions_etcd_package_is_unpacked_only_once(tmp_path, name):
+def test_etcd_package_of_the_linux_distribution_is_unpacked_only_once(tmp_path, name):
     system = System(tmp_path, name)
     system.offer_etcd()
     code, messages, version = system.make_tools()
@@ -219,7 +219,7 @@ def test_missing_etcd_prints_install_command_and_fails_only_in_ci(tmp_path, name
     assert system.make_tools()[0] == 1
 
 
-def test_debian_mirror_is_found_without_apt_update_and_ignores_vendor_sources(tmp_path):
+def test_debian_mirror_is_found_without_apt_update_and_vendor_repositories_are_ignored(tmp_path):
     system = System(tmp_path, "debian")
     system.link_programs("apt-get", "dpkg")
     vendor = "deb http://vendor.invalid/linux/debian trixie stable"
@@ -233,7 +233,7 @@ def test_debian_mirror_is_found_without_apt_update_and_ignores_vendor_sources(tm
     "version",
     ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "3.8.0", "3.10.0", "4.5.6"],
 )
-def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, version):
+def test_make_tools_selects_exactly_the_etcd_versions_that_managers_accept(tmp_path, version):
     try:
         accept_version(tuple(map(int, version.split("."))))
     except Unavailable:
@@ -248,8 +248,10 @@ def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, vers
 
 @pytest.mark.parametrize("target", ["lab", "test", "tools", "test-install"])
 @pytest.mark.parametrize(("kernel", "name"), [("Darwin", "macOS"), ("MINGW64_NT-10.0", "Windows")])
-def test_make_on_macos_or_windows_suggests_readmes_docker_command(tmp_path, target, kernel, name):
-    """GNU tools are left off PATH, because the message must appear without them."""
+def test_make_on_macos_or_windows_suggests_the_docker_command_from_the_readme(
+    tmp_path, target, kernel, name
+):
+    """macOS and Windows may lack GNU tools, so the advice to use Docker must print without them."""
     programs = tmp_path / "bin"
     write_program(programs / "uname", f"echo {kernel}")
     for program in ("bash", "cat", "dirname", "id", "make"):

@@ -22,12 +22,12 @@ def find_targets(lines):
     return {target for call in calls for target in call.split()}
 
 
-def test_targets_are_found_in_commands_but_not_in_comments():
+def test_make_targets_are_detected_in_workflow_commands_but_not_in_comments():
     lines = ["step 9 make -- x", "sudo make --silent lint type A=b # make no more", "# make none"]
     assert find_targets(lines) == {"lint", "type"}
 
 
-def test_every_target_and_script_of_the_workflow_exists():
+def test_every_make_target_and_script_used_by_ci_exists():
     existing = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     assert {"test", "test-all"} < find_targets(COMMANDS) <= existing
     scripts = re.findall(r"\btools/\S+", " ".join(COMMANDS))
@@ -35,7 +35,7 @@ def test_every_target_and_script_of_the_workflow_exists():
     assert [script for script in scripts if not (ROOT / script).is_file()] == []
 
 
-def test_pull_request_runs_the_gate_in_few_jobs_with_a_fixed_seed():
+def test_pull_request_workflow_runs_ci_in_at_most_six_jobs_with_a_fixed_seed():
     assert len(PULL_REQUEST["jobs"]) <= 6
     assert [name for name, job in PULL_REQUEST["jobs"].items() if "strategy" in job] == []
     assert {"run": ".ci/run"} in JOBS["gate"]["steps"]
@@ -47,7 +47,7 @@ def test_nightly_workflow_runs_every_part_of_the_long_tests():
     assert MATRIX["part"] == parts
 
 
-def test_container_engine_works_on_a_volume_instead_of_overlayfs():
+def test_container_engine_in_ci_keeps_its_data_on_a_volume_instead_of_overlayfs():
     (place,) = re.findall(
         r"work=\S*mktemp -d (/\S+)/", (ROOT / "tools/container_engine.sh").read_text()
     )
@@ -55,7 +55,7 @@ def test_container_engine_works_on_a_volume_instead_of_overlayfs():
     assert JOBS["part"]["container"] | {"image": ""} == JOBS["gate"]["container"] | {"image": ""}
 
 
-def test_workflow_tests_every_python_of_the_classifiers():
+def test_ci_tests_every_python_version_listed_in_the_package_classifiers():
     tested = {*MATRIX["python"], *(entry["python"] for entry in MATRIX["include"])}
     assert tested == set(re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text()))
 

@@ -45,7 +45,7 @@ def collect_messages(run: Run, *words: str) -> list[tuple[str, str]]:
         ((200, {"tasks": [], "waiting": "no node satisfies x"}), "no node satisfies x"),
     ],
 )
-def test_compose_up_explains_why_files_did_not_arrive_in_time(
+def test_compose_up_explains_why_secret_files_were_not_delivered_in_time(
     run: Run, manager: Canned, context: Context, response: tuple[int, Any], reason: str
 ) -> None:
     manager.on("GET /v1/services", (200, {"services": [build_service("other@n1")]}))
@@ -78,7 +78,7 @@ def test_compose_up_keeps_service_settings_that_an_operator_made(
 
 
 def stub_service(manager, labels, shown=None, **spec):
-    """Make `manager` report a service of this project, with extra labels and spec fields."""
+    """Make the fake manager report a Compose-owned service with extra labels and spec fields."""
     found = build_service("shop@n1")
     found["spec"] |= {"labels": {"compose": "shop@n1", **labels}, **spec}
     manager.on("GET /v1/services", (200, {"services": [found]}))
@@ -110,7 +110,7 @@ def test_compose_leaves_another_teams_service_alone_despite_its_compose_label(
     assert all(request.method == "GET" for request in manager.requests)
 
 
-def test_compose_up_without_secrets_requires_the_services_labels_to_match(
+def test_compose_up_without_secrets_refuses_an_existing_service_with_other_labels(
     run, manager, context
 ) -> None:
     stub_service(manager, {"compose": "", "team": "red"})
@@ -132,7 +132,7 @@ def test_compose_up_updates_a_service_whose_extra_label_grants_no_rights(
 
 @pytest.mark.threat("T-145")
 @pytest.mark.parametrize("field", ["health", "on_change"])
-def test_compose_up_adds_no_secret_to_a_service_that_runs_commands(
+def test_compose_up_adds_no_secret_to_a_service_whose_spec_contains_commands(
     run, manager, context, field
 ) -> None:
     references = [{"source": "a", "target": "a", "version": "primary"}]
@@ -145,7 +145,7 @@ def test_compose_up_adds_no_secret_to_a_service_that_runs_commands(
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/ownership.py::explain_commands")
-def test_without_explain_commands_a_health_command_gets_the_new_secret(
+def test_health_command_would_get_a_new_secret_if_compose_up_did_not_check_for_commands(
     run, manager, context, monkeypatch
 ) -> None:
     stub_service(manager, {}, health={"command": ["/bin/copy"]})

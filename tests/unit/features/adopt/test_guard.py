@@ -1,4 +1,4 @@
-"""Tests how `add_guards` scales. `test_planning_with_compose.py` tests what it writes."""
+"""Tests that the cost of `add_guards` grows linearly with the size of a Compose file."""
 
 import cProfile
 import pstats

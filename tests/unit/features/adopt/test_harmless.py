@@ -95,7 +95,9 @@ def test_ordinary_connection_settings_are_not_flagged_as_secrets(written):
         ("Server=db;Password=@@;AccountKey=swordfish", "swordfish"),
     ],
 )
-def test_possible_second_secret_in_a_variable_is_flagged(written, doubt):
+def test_text_beside_a_password_in_a_variable_is_flagged_if_it_may_be_another_secret(
+    written, doubt
+):
     assert doubt in " ".join(check_variable(written))
 
 

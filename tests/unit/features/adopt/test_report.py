@@ -12,7 +12,7 @@ REPORT = Report("warehouse", "n1", "", "planned", {}, [ROW], [], [], [], [], [],
 ARGS = Namespace(format="table", quiet=False)
 
 
-def test_table_fits_a_terminal_and_leaves_out_nothing():
+def test_adopt_report_table_fits_the_terminal_width_without_losing_text():
     with capture_screen(80) as screen:
         print_report(ARGS, REPORT)
     assert max(map(len, screen.lines())) <= 80

@@ -1,4 +1,4 @@
-"""Fixtures that give the audit tests a manager's control layer and its store."""
+"""Fixtures that give the audit tests a manager's operations and its store."""
 
 from tests.unit.control.fixtures import lab, second, stores
 

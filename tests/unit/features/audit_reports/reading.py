@@ -106,7 +106,7 @@ class Signer:
         self.changes: Changes = {}
 
     def __call__(self, statement: AuditStatement) -> bytes:
-        """Sign the statement, after overriding its fields with `self.changes`."""
+        """Sign an audit checkpoint, after overriding its fields with `self.changes`."""
         stated = msgspec.structs.replace(statement, **self.changes)
         return audit_statement.sign(stated, self._key, self._chain, self._root)
 

@@ -163,7 +163,9 @@ def sign_checkpoint(authority: ClusterAuthority) -> dict[str, Any]:
 def test_audit_verify_sends_the_saved_checkpoint_and_prints_the_comparison(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
-    """The request has no minimum revision, so that a store that was rolled back still responds."""
+    """`audit verify` must be able to examine a store that was rolled back, so its request demands
+    no minimum store revision.
+    """
     manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(authority)))
     found = {
         "compared": {

@@ -29,7 +29,7 @@ async def stores(
 
 @pytest.fixture
 async def lab(stores: StoreFixture) -> DispatchLab:
-    """Node `n1` got `db` and the config `app` together, and then version 2 of `db`."""
+    """A cluster whose node `n1` got secret `db` with config `app`, and later version 2 of `db`."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.create_secret("db")
@@ -47,7 +47,7 @@ async def lab(stores: StoreFixture) -> DispatchLab:
 
 
 async def find_deliveries(lab: DispatchLab, **filters: str) -> list[tuple[object, list[str]]]:
-    """Return the node and the objects of each matching delivery, by name."""
+    """Return the node name and the delivered objects' names for each matching audit entry."""
     found = map(with_delivery_names, await read_audit_entries(AuditQuery(lab.requests), **filters))
     return [
         (entry["caller"], sorted(str(entry["detail"]).split(", ")))
@@ -76,8 +76,10 @@ async def test_deliveries_can_be_filtered_by_secret_config_service_or_node(
         assert await find_deliveries(lab, **filters) == expected, filters
 
 
-async def test_delivery_entry_keeps_the_fields_of_earlier_releases(lab: DispatchLab) -> None:
-    """Before format 3 no name is stored: earlier releases would compute another digest."""
+async def test_audit_entry_of_a_delivery_stays_compatible_with_earlier_releases(lab: DispatchLab):
+    """Names are stored in a delivery's audit entry only from store format 3 on. Earlier releases do
+    not know those fields, and would compute a different hash for the entry.
+    """
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
     _, entry = await read_audit_entries(query, action="secret.issue")
@@ -95,7 +97,7 @@ async def test_delivery_entry_keeps_the_fields_of_earlier_releases(lab: Dispatch
     assert has_names == (lab.view.format >= FORMAT_3)
 
 
-async def test_audit_keeps_names_of_removed_objects_and_from_format_3_needs_no_receipts(
+async def test_audit_log_still_shows_names_in_deliveries_after_the_objects_are_removed(
     lab: DispatchLab,
 ) -> None:
     await lab.services.remove(lab.context(), "web")

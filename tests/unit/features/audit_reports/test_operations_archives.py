@@ -1,4 +1,4 @@
-"""Audit archives are verified, read by local root and deleted by age; reads are audited."""
+"""Tests verifying, reading and expiring audit archives, and that each read is audited."""
 
 import os
 from pathlib import Path
@@ -23,7 +23,7 @@ def archive(lab: ControlLab, stores: StoreFixture, tmp_path: Path) -> Archive:
     return Archive(lab, stores, tmp_path)
 
 
-async def test_each_archive_verifies_and_names_its_predecessor(archive: Archive) -> None:
+async def test_each_audit_archive_verifies_and_refers_to_the_previous_archive(archive: Archive):
     paths = [await archive.export(name) for name in ("a", "b", "c")]
     verdicts = await archive.verify_files()
     assert list(verdicts) == [path.name for path in paths]
@@ -32,8 +32,10 @@ async def test_each_archive_verifies_and_names_its_predecessor(archive: Archive)
     assert [report["follows"] for report in verdicts.values()] == ["", paths[0].name, paths[1].name]
 
 
-async def test_archive_still_verifies_after_migration_to_another_engine(archive: Archive) -> None:
-    """A new storage engine restarts its revision numbers, including the checkpoint's."""
+async def test_audit_archive_still_verifies_after_migration_to_another_storage_engine(
+    archive: Archive,
+):
+    """A new storage engine restarts revision numbers, so verification must not rely on them."""
     path = await archive.export("a")
     (checkpoint,) = (stored.record for stored in archive.lab.view.audit_checkpoints.values())
     await archive.lab.write(msgspec.structs.replace(checkpoint, revision=0))
@@ -53,7 +55,7 @@ async def test_archive_verifies_although_its_predecessor_is_missing(archive: Arc
 async def test_damaged_or_missing_archive_is_reported_as_broken(
     archive: Archive, damage: str
 ) -> None:
-    """The case `exchanged` overwrites the newest archive with an older archive."""
+    """Damage includes overwriting the newest archive file with a copy of an older one."""
     old, newest = [await archive.export(name) for name in ("a", "b")]
     assert {report["verdict"] for report in (await archive.verify_files()).values()} == {"whole"}
     content = newest.read_bytes()
@@ -89,7 +91,7 @@ async def test_reading_an_archive_returns_its_entries_and_is_audited(
 
 
 @pytest.mark.control("T-43", without="cluster/store/audit_export.py::verify_archive")
-async def test_swapped_archive_goes_undetected_without_the_checkpoint(
+async def test_archive_replaced_by_an_older_one_is_detected_only_with_an_audit_checkpoint(
     archive: Archive, stores: StoreFixture
 ) -> None:
     old, newest = [await archive.export(name) for name in ("a", "b")]

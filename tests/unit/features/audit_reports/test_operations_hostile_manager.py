@@ -1,7 +1,7 @@
 """A compromised manager can rewrite the audit log, but an earlier checkpoint reveals it.
 
-The manager has the root key, so it can seal each link of a chain again, and the store still
-verifies. It cannot change a signed checkpoint that is stored elsewhere.
+A manager has the store's encryption keys, so it can forge a hash chain that still verifies. It
+cannot change a signed checkpoint that is kept elsewhere.
 """
 
 from typing import Any, cast
@@ -38,7 +38,7 @@ async def read_chain(stores: StoreFixture, stream: str) -> list[AuditRecord]:
 
 
 def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
-    """Return the entries, with a false caller in those about the attacker's secret."""
+    """Return the audit entries, with a false caller in those about a secret the attacker made."""
     return tuple(
         msgspec.structs.replace(entry, caller="somebody else")
         if SECRET_NAME in entry.resource
@@ -76,7 +76,7 @@ async def find_creators(lab: ControlLab) -> set[str]:
 async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
     lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
-    """Without the checkpoint another manager, started later, finds nothing wrong with the store."""
+    """A rewritten audit chain is consistent, so a manager without a checkpoint finds no fault."""
     await second.create_secret(SECRET_NAME)
     await lab.create_secret("another")
     signer = Signer(lab)

@@ -95,7 +95,7 @@ def test_audit_filter_with_invalid_characters_is_refused() -> None:
         AuditFilter(resource="a b\n")
 
 
-async def test_audit_read_is_logged_first_and_identical_reads_once_per_interval(
+async def test_audit_reads_are_logged_but_identical_reads_only_once_per_interval(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
     for _ in range(3):
@@ -133,7 +133,7 @@ async def test_audit_log_contains_no_secret_value(lab: ControlLab, audit: AuditQ
     assert "CANARY" not in repr(found)
 
 
-async def test_audit_query_after_a_trim_returns_only_newer_entries(
+async def test_audit_query_omits_entries_that_were_trimmed_from_the_log(
     lab: ControlLab, stores: StoreFixture, audit: AuditQuery, tmp_path: Path
 ) -> None:
     await lab.create_secret("before")
@@ -150,7 +150,7 @@ async def test_audit_query_after_a_trim_returns_only_newer_entries(
     assert verdict["checkpoint"]["number"] == 1
 
 
-async def test_verification_of_an_intact_store_counts_the_links_of_all_chains(
+async def test_verification_of_an_intact_store_counts_the_records_of_all_audit_chains(
     lab: ControlLab, second: ControlLab, audit: AuditQuery
 ) -> None:
     await lab.create_secret("a")
@@ -164,7 +164,7 @@ async def test_verification_of_an_intact_store_counts_the_links_of_all_chains(
 
 @pytest.mark.threat("T-43")
 @pytest.mark.parametrize("damage", ["link removed", "link replaced", "record put back"])
-async def test_verification_detects_tampered_audit_links_and_records(
+async def test_verification_detects_tampering_with_the_audit_log_or_other_records(
     lab: ControlLab, stores: StoreFixture, audit: AuditQuery, damage: str
 ) -> None:
     """The attacker can write to the storage engine, but has no key."""
@@ -202,7 +202,9 @@ def _build_entry(action: str, detail: str) -> AuditEntry:
 async def test_auditors_cannot_fill_the_verification_slots_reserved_for_admins(
     lab: ControlLab,
 ) -> None:
-    """Verifications run one at a time, because each reads the whole store."""
+    """Verifications queue up, because each reads the whole store. Auditors must not be able to lock
+    admins out by filling that queue.
+    """
     query = AuditQuery(lab.requests)
     auditors = [operator(f"aud{number}", Role.AUDITOR) for number in range(9)]
     async with query._verifying:

@@ -81,10 +81,12 @@ async def test_writes_after_a_signed_checkpoint_do_not_fail_verification(
 @pytest.mark.control(
     "T-55", without="cluster/features/audit_reports/operations.py::AuditStatements"
 )
-async def test_signed_checkpoint_reveals_a_store_rolled_back_with_its_audit(
+async def test_signed_checkpoint_reveals_a_rollback_of_both_store_and_audit_log(
     lab: ControlLab, stores: StoreFixture, statements: AuditStatements, signer: Signer
 ) -> None:
-    """Old records agree with the audit log of their time, so the store alone still verifies."""
+    """If records and audit log are rolled back together, they still agree with each other. Only a
+    checkpoint kept elsewhere can reveal the rollback.
+    """
     await lab.create_secret("a")
     old = await read_rows(stores)
     await lab.create_secret("b")
@@ -134,7 +136,7 @@ async def test_restored_store_with_all_checkpointed_entries_verifies(
 
 
 @pytest.mark.threat("T-55")
-async def test_audit_link_whose_digest_differs_from_the_checkpoint_is_reported(
+async def test_audit_record_whose_digest_differs_from_a_signed_checkpoint_is_reported(
     lab: ControlLab, statements: AuditStatements, signer: Signer
 ) -> None:
     """An attacker with the keys can rewrite a chain, but not a checkpoint signed earlier."""
@@ -164,7 +166,7 @@ async def test_signed_checkpoint_still_verifies_after_the_audit_is_trimmed(
         assert verdict["compared"]["forgotten"] == []
 
 
-async def test_trimmed_chain_of_an_earlier_boot_is_listed_but_is_no_error(
+async def test_checkpoint_verifies_after_audit_records_from_before_a_restart_are_trimmed(
     lab: ControlLab,
     stores: StoreFixture,
     statements: AuditStatements,

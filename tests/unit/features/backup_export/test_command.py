@@ -152,7 +152,7 @@ def test_export_of_several_batches_is_imported_only_if_complete(
     assert manager.requests == []
 
 
-def test_export_of_one_secret_returns_its_value_in_the_last_increment(piped: Piped) -> None:
+def test_exporting_one_secret_returns_its_value_from_the_newest_incremental_backup(piped: Piped):
     done, value = piped(*EXPORT, "--secret", "DB", "--raw")
     assert done.code == 0
     assert value == b"second"
@@ -206,7 +206,7 @@ def test_export_refuses_to_write_values_to_a_terminal_or_disk(
 
 
 @pytest.mark.control("T-130", without="cluster/features/backup_export/writing.py::_require_pipe")
-def test_export_writes_a_value_to_disk_without_the_pipe_check(
+def test_export_would_write_a_secret_to_disk_if_it_did_not_require_a_pipe(
     run: Run, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writing, "_require_pipe", lambda: None)
@@ -215,5 +215,5 @@ def test_export_writes_a_value_to_disk_without_the_pipe_check(
     assert (disk / "redirected").read_bytes() == b"second"
 
 
-def test_secret_export_suggests_backup_export(run: Run) -> None:
+def test_secret_export_command_suggests_backup_export_instead(run: Run) -> None:
     assert "`strongroom backup export FILE" in run("secret", "export").err

@@ -1,4 +1,4 @@
-"""Helpers that build a backup schedule, and read its files and the findings of `status`."""
+"""Helpers that build a backup schedule, and read its backup files and status warnings."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -12,7 +12,7 @@ DAY_S = 86_400.0
 
 
 def build_schedule(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) -> Schedule:
-    """Return a daily schedule in an existing directory."""
+    """Return a daily backup schedule whose target directory already exists."""
     directory = lab.directory / "backups"
     directory.mkdir(exist_ok=True)
     config = replace(

@@ -1,4 +1,4 @@
-"""Retention keeps the backups that increments need, and key changes do not shorten it."""
+"""Tests which old backups are kept, given incremental backups and changes of keys."""
 
 from strongroom.cluster.backup.listing import list_backups
 from tests.unit.backup.lab import BackupLab, verify_backup
@@ -53,7 +53,7 @@ async def test_extra_backups_after_key_changes_do_not_displace_daily_backups(
     assert len(list_backup_files(schedule)) == 2
 
 
-async def test_every_increment_of_a_broken_chain_is_flagged(lab: BackupLab) -> None:
+async def test_every_incremental_backup_in_a_broken_chain_is_flagged(lab: BackupLab) -> None:
     base = await lab.create("base")
     await lab.create_increment(await lab.create_increment(base, "a"), "b")
     assert {backup.problem for backup in list_backups(lab.directory)} == {""}

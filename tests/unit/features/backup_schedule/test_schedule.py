@@ -58,7 +58,7 @@ async def test_schedule_creates_backups_when_due_and_deletes_the_oldest(lab: Bac
 async def test_partial_backup_never_has_the_final_file_name(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The test inspects the directory at every step, to see what a kill would leave behind."""
+    """A manager may be killed at any step of a backup; what it leaves must not look complete."""
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
     await lab.add_secret("db")
     schedule = build_schedule(lab)
@@ -96,7 +96,7 @@ async def test_cancelled_scheduled_backup_leaves_no_file(
 
 
 async def test_full_disk_is_reported_and_the_last_good_backup_is_kept(lab: BackupLab) -> None:
-    """The backups have their own disk here, so no space is reserved for the store."""
+    """When backups are on another disk than the store, they may use all of that disk's space."""
     with unmount_afterwards(lab.directory / "mounts") as mounts:
         directory = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
         schedule = replace(build_schedule(lab, keep=1), directory=directory)
@@ -172,7 +172,7 @@ async def test_backup_command_fails_on_timeout_missing_program_or_signal(lab: Ba
     assert len(logs[0]["output"]) == 2_000
 
 
-async def test_backup_schedule_settings_are_refused_without_the_feature(lab: BackupLab) -> None:
+async def test_backup_schedule_settings_are_refused_if_the_feature_is_unavailable(lab: BackupLab):
     plain = lab.founded.config
     daily = replace(plain, backup_every=timedelta(days=1), backup_directory=lab.directory)
     FEATURES.check_settings(daily)

@@ -44,7 +44,7 @@ def test_completion_derives_the_object_kind_and_context_from_the_command_line(li
         "",
     ],
 )
-def test_completion_fetches_nothing_unless_an_existing_name_is_expected(line):
+def test_completion_contacts_a_manager_only_for_arguments_that_name_existing_objects(line):
     assert find_wanted(line.split(" ")) is None
 
 
@@ -61,7 +61,7 @@ def test_completion_fetches_nothing_unless_an_existing_name_is_expected(line):
         ("team ls --context = p", "prod"),
     ],
 )
-def test_completed_name_replaces_the_last_word_as_the_shell_split_it(
+def test_completion_output_matches_how_the_shell_split_the_last_word(
     authority, files, manager, run, words, printed
 ):
     files.save(build_client_context(authority, (manager.endpoint,), name="prod"))

@@ -8,7 +8,7 @@ ADDRESS = "http://name.localhost:8000/enter/1"
 
 
 @pytest.mark.parametrize("port", ["", "0", "8000", "08000"])
-def test_expected_port_needs_no_warning(port: str) -> None:
+def test_ui_on_the_containers_published_port_causes_no_warning(port: str) -> None:
     assert describe_other_port(ADDRESS, {"STRONGROOM_UI_PORT": port}) == ""
 
 

@@ -38,7 +38,7 @@ def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
     assert find_memory_directories()[0] == on_disk
 
 
-def test_unisolated_mount_refuses_directory_that_is_not_tmpfs():
+def test_secrets_directory_without_mount_isolation_must_be_on_tmpfs():
     path = Path(f"/var/tmp/sr-{os.getpid()}")
     with pytest.raises(MountRefused, match="not a tmpfs"):
         ServiceMount.create_unisolated(path, "web")

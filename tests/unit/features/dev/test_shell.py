@@ -45,7 +45,7 @@ function fish_prompt; printf 'own> '; end
 
 
 @pytest.mark.parametrize("shell", START_FILES)
-def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell, tmp_path):
+def test_dev_shell_reads_the_users_rc_files_and_still_uses_the_dev_cluster(shell, tmp_path):
     if shutil.which(shell) is None:
         pytest.skip(f"no {shell}")
     for name, content in START_FILES[shell].items():
@@ -69,7 +69,7 @@ def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell,
 
 
 @pytest.mark.control("T-128", without="cluster/client/context_files.py::_read_dev_settings")
-def test_users_own_contexts_are_not_read_inside_dev(tmp_path, monkeypatch):
+def test_dev_shell_ignores_the_users_saved_cluster_contexts(tmp_path, monkeypatch):
     own = {"XDG_CONFIG_HOME": str(tmp_path / "own"), "STRONGROOM_CONTEXT": "production"}
     inside = own | {dev_paths.VARIABLE: str(tmp_path / "dev")}
     with pytest.raises(NotFound, match="has ended"):
@@ -81,7 +81,7 @@ def test_users_own_contexts_are_not_read_inside_dev(tmp_path, monkeypatch):
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
 
 
-def test_commands_on_dev_path_use_dev_cluster_without_its_variables(tmp_path):
+def test_commands_reach_the_dev_cluster_when_only_the_path_variable_is_inherited(tmp_path):
     """Tools such as tox pass on PATH, and remove the variables that they do not know."""
     directory = tmp_path / "dev"
     (directory / dev_paths.CONTEXTS).mkdir(parents=True)
@@ -120,7 +120,9 @@ for module in (agent, exec, join, spiffe, workload, manager, arguments):
     assert [path for path in paths if not path.startswith("/inside/")] == []
 
 
-def test_docker_variables_are_removed_only_if_they_lead_to_a_cluster(tmp_path, monkeypatch):
+def test_dev_shell_unsets_docker_variables_only_if_they_point_to_a_strongroom_cluster(
+    tmp_path, monkeypatch
+):
     monkeypatch.setenv("DOCKER_HOST", "tcp://127.0.0.1:7443")
     monkeypatch.setenv("DOCKER_CERT_PATH", str(tmp_path))
     assert "DOCKER_HOST" in build_environment(tmp_path)
@@ -129,7 +131,7 @@ def test_docker_variables_are_removed_only_if_they_lead_to_a_cluster(tmp_path, m
 
 
 @pytest.mark.parametrize("isolation", ["full", "paths", "none"])
-def test_isolation_warning_is_single_line_and_mentions_active_swap(isolation):
+def test_warning_about_unisolated_services_is_one_line_and_mentions_active_swap(isolation):
     line = describe_missing_isolation(isolation, is_swapped=True)
     assert "swap" in line.lower()
     assert "\n" not in line

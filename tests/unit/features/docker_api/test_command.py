@@ -20,7 +20,9 @@ def test_context_export_writes_certificates_key_and_env_file_for_docker(
     assert f"DOCKER_HOST=tcp://{manager.endpoint}\n" in (bundle / "env.sh").read_text()
 
 
-def test_export_says_when_the_bundle_expires(run, manager, context, tmp_path):
+def test_context_export_prints_when_the_exported_credentials_expire(
+    run, manager, context, tmp_path
+):
     manager.on("GET /v1/authorities/control/anchors", (200, {"anchors": ["first\n"]}))
     expires = json.loads(run("context", "show", context.name, "--format", "json").out)["expires"]
     done = run("context", "export", "--docker", str(tmp_path), "--format", "json")

@@ -24,7 +24,7 @@ def build_spec_with_secret(**fields):
     return spec
 
 
-def test_a_spec_that_is_sent_back_changes_no_field():
+def test_resubmitting_an_unmodified_service_spec_changes_no_field():
     assert {name.rstrip("_") for name in body_fields(ServiceDraft)} == {"name", *PRESENT}
     expected = convert_body({**PRESENT, "name": "web"}, ServiceDraft).to_json()
     assert apply_update(build_docker_spec()) == (expected, [])

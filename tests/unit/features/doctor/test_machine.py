@@ -54,7 +54,7 @@ def test_core_dump_rating_depends_on_core_pattern_and_limit(
     assert core_dump_check(pattern, LIMITS.format(limit)).strength is strength
 
 
-def test_every_machine_check_returns_a_detail_on_this_host() -> None:
+def test_every_doctor_check_of_the_real_host_explains_its_rating() -> None:
     found = machine_checks()
     assert [check.name for check in found] == ["swap", "memory lock", "core dumps", "clock"]
     assert all(check.detail for check in found)
@@ -114,7 +114,7 @@ def test_data_directory_on_tmpfs_is_insecure() -> None:
     assert {c.name: c.strength for c in checks}["data on disk"] is Strength.INSECURE
 
 
-def test_checks_leave_no_files(place: Path) -> None:
+def test_directory_checks_leave_no_files_behind(place: Path) -> None:
     before = sorted(place.rglob("*"))
     rate_directories(place)
     assert sorted(place.rglob("*")) == before
@@ -213,7 +213,7 @@ def test_unreadable_home_is_reported_and_other_homes_are_searched() -> None:
     assert checks[1].detail == f"no permission to search {closed}; run as root"
 
 
-def test_harmless_files_are_not_reported(tmp_path: Path) -> None:
+def test_harmless_files_are_not_reported_as_leftover_credentials(tmp_path: Path) -> None:
     write_context(tmp_path, "reader", "auditor")
     write_context(tmp_path, "old", "admin", NOW_S - 1)
     (tmp_path / "tls.key").write_bytes(key_to_pem(new_key()))
@@ -223,6 +223,8 @@ def test_harmless_files_are_not_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", ["", "[]", "{}", '{"role": "admin"}', "[" * 100_000, "\x00"])
-def test_invalid_contexts_are_ignored(tmp_path: Path, content: str) -> None:
+def test_search_for_leftover_credentials_ignores_invalid_context_files(
+    tmp_path: Path, content: str
+):
     write_context(tmp_path, "broken", "admin").write_text(content)
     assert find_leftover_credentials(tmp_path) == [(Strength.SECURE, "no")]

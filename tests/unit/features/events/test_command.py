@@ -69,7 +69,9 @@ def test_events_sends_since_and_filters_as_query_parameters(
 def test_events_follow_resumes_after_a_disconnect_without_duplicates(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """The first response ends before revision 7 is marked complete, so its event is sent again."""
+    """If a stream breaks in the middle of a revision, the manager resends that revision's events.
+    The command must print them only once.
+    """
     gone = (410, {"code": "history_gone", "message": "gone", "retryable": False})
     manager.on(
         "GET /v1/events",

@@ -91,7 +91,7 @@ async def test_event_stream_resumes_after_any_revision(lab: ControlLab, events: 
 async def test_all_managers_return_the_same_events(
     lab: ControlLab, second: ControlLab, events: Events
 ) -> None:
-    """A client can therefore resume its event stream at any manager."""
+    """Managers must agree on the events, so that a client can resume its stream at any manager."""
     since = get_current_revision(lab)
     await lab.create_secret("db")
     await second.create_secret("other")
@@ -116,7 +116,7 @@ async def test_followed_stream_delivers_new_events_as_they_happen(
 
 
 @pytest.mark.threat("T-50")
-async def test_deployer_sees_only_events_of_objects_with_their_labels(
+async def test_deployer_sees_only_events_of_objects_within_the_deployers_label_scope(
     lab: ControlLab, events: Events
 ) -> None:
     since = get_current_revision(lab)
@@ -166,7 +166,7 @@ async def test_event_stream_ends_when_the_caller_loses_permission(
         await anext(stream)
 
 
-async def test_node_events_report_join_state_drain_and_removal(
+async def test_events_are_emitted_when_a_node_joins_changes_state_is_drained_or_is_removed(
     lab: ControlLab, events: Events
 ) -> None:
     since = get_current_revision(lab)
@@ -231,7 +231,7 @@ async def test_stream_that_falls_behind_compaction_raises_history_gone(
 
 
 @pytest.mark.threat("T-50")
-async def test_events_sealed_with_a_destroyed_key_raise_history_gone(
+async def test_reading_events_encrypted_with_a_destroyed_key_raises_history_gone(
     lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
     """The stream must fail instead of silently skipping records that it cannot decrypt."""
@@ -248,7 +248,7 @@ async def test_malformed_since_revision_is_refused(events: Events, since: str) -
         await read_events(events, since)
 
 
-async def test_revision_of_another_incarnation_or_the_future_is_refused(
+async def test_events_since_a_future_revision_or_one_of_another_store_history_are_refused(
     lab: ControlLab, events: Events
 ) -> None:
     counter, unique, number = get_current_revision(lab).split(".")

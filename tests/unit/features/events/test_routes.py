@@ -75,7 +75,7 @@ async def wait_until_ended(streams: "list[asyncio.Task[ApiResponse]]", count: in
 
 @pytest.mark.threat("T-74")
 async def test_auditors_cannot_fill_the_stream_slots_reserved_for_admins(lab: ApiLab) -> None:
-    """Each auditor opens as many streams as possible. Closing a stream frees its slot."""
+    """Open event streams are limited in number, so auditors must not be able to use them all."""
     auditors = [f"aud{number}" for number in range(20)]
     for name in auditors:
         record = OperatorRecord(id=name, role=OperatorRole.AUDITOR, created_at=0.0, serials=("1",))
@@ -104,7 +104,7 @@ async def test_auditors_cannot_fill_the_stream_slots_reserved_for_admins(lab: Ap
 async def test_docker_event_stream_ends_at_the_until_time(
     lab: ApiLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The stream must end without waiting for the next keepalive, which is an hour away here."""
+    """An idle stream must end at its `until` time, without waiting for its next keepalive."""
     monkeypatch.setattr(events, "KEEPALIVE_S", 3600.0)
     router, cases = DockerRouter(lab.cases.edge, ""), lab.cases
     clock = lab.control.clock

@@ -1,4 +1,7 @@
-"""Tests the warnings about signing a local image. `tests/systems/new_docker` confirms them."""
+"""Tests the warnings that are shown when a local container image is signed.
+
+`tests/systems/new_docker` checks their advice against real Docker.
+"""
 
 import msgspec
 import pytest
@@ -29,7 +32,7 @@ def build_image_fields(kind):
         ("db", build_image_fields("manifest"), ""),
     ],
 )
-def test_signing_warning_advises_a_push_or_rebuild_only_where_needed(name, fields, remedy):
+def test_signing_a_local_image_advises_a_push_or_rebuild_only_if_necessary(name, fields, remedy):
     warning = msgspec.convert({"Id": ID} | fields, LocalImage).signing_warning(name)
     assert remedy in warning
     assert bool(warning) == bool(remedy)

@@ -47,7 +47,7 @@ FILES = [
 
 @pytest.mark.threat("T-109")
 @pytest.mark.parametrize(("tool", "content"), FILES)
-def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
+def test_error_for_an_encrypted_file_says_which_tool_encrypted_it_and_what_to_do(
     tmp_path: Path, tool: str, content: str | bytes
 ) -> None:
     message = read_refusal(tmp_path, content)
@@ -57,10 +57,10 @@ def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
 
 
 @pytest.mark.control("T-109", without="cluster/features/imports/encrypted.py::find_encryption")
-def test_ciphertext_is_not_taken_for_the_password(
+def test_sops_ciphertext_is_not_imported_as_a_password(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without `find_encryption`, the ciphertext in a repository would become the password."""
+    """If encrypted files were not detected, their ciphertext would be stored as a password."""
     assert "encrypted by SOPS" in read_refusal(tmp_path, SOPS_ENV)
     for module in (dotenv, formats):
         monkeypatch.setattr(module, "find_encryption", lambda _: None)
@@ -73,7 +73,7 @@ def test_an_encrypted_file_in_a_folder_is_refused(tmp_path: Path) -> None:
         read_entries(str(tmp_path), None)
 
 
-def test_plain_values_beside_encrypted_ones_can_be_chosen(tmp_path: Path) -> None:
+def test_unencrypted_values_can_be_imported_from_a_partly_encrypted_file(tmp_path: Path) -> None:
     assert read_values(tmp_path, SOPS_ENV, None, "HOST_unencrypted") == {"HOST_unencrypted": b"db"}
     assert "SOPS" in read_refusal(tmp_path, SOPS_ENV, None, "PASSWORD")
     mixed = f"{SECRET}stringData: {{a: b}}\n---\n{SEALED}"
@@ -81,7 +81,7 @@ def test_plain_values_beside_encrypted_ones_can_be_chosen(tmp_path: Path) -> Non
     assert "SealedSecret" in read_refusal(tmp_path, mixed, None, "db-key")
 
 
-def test_keys_are_not_taken_for_ciphertext() -> None:
+def test_cryptographic_keys_are_not_mistaken_for_encrypted_files() -> None:
     draw = random.Random(0)
     keys = [b"AGE-SECRET-" + b"KEY-1QQ", b"-----BEGIN PGP PUBLIC KEY BLOCK-----", b"encrypted: yes"]
     keys += [bytes([first]) + draw.randbytes(255) for first in b"\x84\x8c\xc1\xc3" * 500]

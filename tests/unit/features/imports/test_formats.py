@@ -234,12 +234,12 @@ def test_dotenv_lines_with_colons_are_read_despite_indentation(tmp_path: Path) -
     assert read_values(tmp_path, text) == expected
 
 
-def test_lines_are_counted_across_quotes_and_comments() -> None:
+def test_dotenv_line_numbers_account_for_multiline_quotes_and_comments() -> None:
     text = "# c\nA='1\n2\n3'\n\n# d\nB=1\nC=2"
     assert [entry.where for entry in read_dotenv(text)] == ["line 2", "line 7", "line 8"]
 
 
-def test_variables_of_earlier_lines_are_inserted(tmp_path: Path) -> None:
+def test_dotenv_variables_defined_on_earlier_lines_are_expanded(tmp_path: Path) -> None:
     text = "A='$x'\nE=\n2B=\"${A}-$A \\$A\"\nC=${E:-d}${E-d}${A:+o}${E:+o}${A:?m}\nD='${A}'"
     assert read_values(tmp_path, text) == {
         "A": b"$x", "E": b"", "2B": b"$x-$x $A", "C": b"do$x", "D": b"${A}",
@@ -305,7 +305,7 @@ def test_invalid_fields_and_files_are_ignored_if_not_selected(tmp_path: Path) ->
         ("key.der", "c4n4ry\0", "NUL bytes"),
     ],
 )
-def test_a_file_of_another_format_is_refused_with_the_command_that_stores_it(
+def test_error_for_an_unsupported_file_format_suggests_secret_create(
     tmp_path: Path, name: str, content: str, cause: str
 ) -> None:
     (tmp_path / name).write_text(content)
@@ -315,7 +315,7 @@ def test_a_file_of_another_format_is_refused_with_the_command_that_stores_it(
     assert "c4n4ry" not in refused.value.message
 
 
-def test_from_env_overrides_the_format_that_the_file_name_implies(tmp_path: Path) -> None:
+def test_from_env_flag_overrides_the_format_implied_by_the_file_name(tmp_path: Path) -> None:
     (tmp_path / "app.properties").write_text("password=1")
     assert [entry.key for entry in read_entries(str(tmp_path / "app.properties"), "env")] == [
         "password"
@@ -344,7 +344,7 @@ def test_each_output_shape_of_kubectl_and_vault_is_read(tmp_path: Path, text: st
     assert values == {"web-a": "\U0001f511\x85 /".encode()}
 
 
-def test_lines_are_counted_across_json_documents(tmp_path: Path) -> None:
+def test_line_numbers_continue_across_json_documents_in_one_file(tmp_path: Path) -> None:
     (tmp_path / "all").write_text(f"{json.dumps(SECRET, indent=1)}\n" * 2)
     assert [entry.where for entry in read_entries(str(tmp_path / "all"), None)] == [
         "line 8",
@@ -373,7 +373,7 @@ def test_alias_or_variable_bomb_is_refused_within_bounded_memory(tmp_path: Path,
     assert peak < 64 * 1024**2
 
 
-def test_a_manifest_of_too_many_fields_is_refused_before_it_is_loaded(tmp_path: Path) -> None:
+def test_kubernetes_manifest_with_too_many_fields_is_refused_before_loading(tmp_path: Path) -> None:
     assert "more than 400,000 fields" in read_refusal(
         tmp_path, f"kind: Secret\nx: [{'a,' * 400_000}]"
     )

@@ -1,4 +1,4 @@
-"""`--from yaml` reads exact values or refuses, and ordinary values cause no warning."""
+"""Tests that `secret import --from yaml` never alters a value, and rarely warns needlessly."""
 
 import json
 import random
@@ -39,7 +39,7 @@ def test_yaml_value_of_ambiguous_type_is_refused_only_if_selected(tmp_path, valu
 
 
 @pytest.mark.parametrize("text", ["A=c4n4ry\nB=2\n", "kind: Secret\ndata: {a: c4n4ry}\n"])
-def test_from_yaml_refuses_dotenv_and_kubernetes_files(tmp_path, text):
+def test_import_as_flat_yaml_refuses_dotenv_and_kubernetes_files(tmp_path, text):
     assert "c4n4ry" not in read_refusal(tmp_path, text, "yaml")
 
 

@@ -103,10 +103,12 @@ def test_an_interrupted_import_is_completed_by_running_it_again(
     assert len(stored.list_writes()) == 3
 
 
-def test_import_replaces_existing_secrets_only_with_rotate(
+def test_import_replaces_existing_secrets_only_with_the_rotate_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """New secrets are created first, so that refused labels leave existing secrets unchanged."""
+    """An import creates new secrets before it rotates existing ones. If the manager refuses the
+    import's labels, no existing secret has changed yet.
+    """
     stored = OldManager(manager, db_password="a" * 26)
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
@@ -167,7 +169,7 @@ def build_secret_list(*namespaces: str) -> bytes:
         (b"# c4n4ry", (), "the file has no values"),
     ],
 )
-def test_a_bad_file_is_refused_before_any_request(
+def test_invalid_import_file_is_refused_before_any_request(
     run: Run, manager: Canned, context: Context, content: bytes, words: tuple[str, ...], reason: str
 ) -> None:
     done = run("secret", "import", "-", *words, stdin=content)
@@ -190,7 +192,9 @@ def confirm_batch(request: ReceivedRequest) -> tuple[int, Any]:
     }
 
 
-def test_importing_1000_values_needs_32_writes_and_no_scrypt(run, manager, context, monkeypatch):
+def test_importing_1000_values_sends_32_write_requests_and_computes_no_scrypt_hash(
+    run, manager, context, monkeypatch
+):
     stub_batch_import(manager, confirm_batch)
     monkeypatch.delattr(hashlib, "scrypt")
     content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
@@ -201,8 +205,10 @@ def test_importing_1000_values_needs_32_writes_and_no_scrypt(run, manager, conte
 
 
 @pytest.mark.threat("T-175")
-def test_two_imports_of_the_same_values_send_different_bodies(run, manager, context):
-    """A manager reveals whether a retried request equals the first, which could confirm a guess."""
+def test_two_imports_of_the_same_values_send_different_request_bodies(run, manager, context):
+    """A manager reveals whether a retried request has the same body as the original. If bodies were
+    predictable, an attacker could use that to confirm a guessed value.
+    """
     stub_batch_import(manager, confirm_batch)
     for _ in range(2):
         run("secret", "import", "-", stdin=ENV)
@@ -213,7 +219,7 @@ def test_two_imports_of_the_same_values_send_different_bodies(run, manager, cont
     assert first.body != second.body
 
 
-def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manager, context):
+def test_batch_with_unknown_outcome_is_not_resent_as_smaller_requests(run, manager, context):
     failed = (500, {"code": "internal", "message": "no", "retryable": False})
     stub_batch_import(manager, failed, confirm_batch)
     done = run("secret", "import", "-", stdin=ENV)

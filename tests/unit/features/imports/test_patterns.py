@@ -83,7 +83,9 @@ def test_value_is_found_in_its_escaped_and_url_encoded_forms(written):
         ("nextcloud", "POSTGRES_PASSWORD", None),
     ],
 )
-def test_file_variable_is_used_only_for_images_known_to_support_it(image, variable, setting):
+def test_reading_a_password_from_a_file_is_configured_only_for_images_that_support_it(
+    image, variable, setting
+):
     found = find_convention(image, variable)
     assert (found and found.setting.format(variable)) == setting
 

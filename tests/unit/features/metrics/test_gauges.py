@@ -111,7 +111,9 @@ async def lab(stores: StoreFixture) -> MeasuredManager:
     return MeasuredManager(control, metrics, stores.clock)
 
 
-async def test_gauges_reflect_secrets_sessions_nodes_and_engine(lab: MeasuredManager) -> None:
+async def test_gauges_report_the_state_of_secrets_sessions_nodes_and_storage_engine(
+    lab: MeasuredManager,
+):
     await lab.control.create_secret("db")
     node_id = await lab.control.join("n1")
     gone = await lab.control.join("n2", ready=False)
@@ -142,7 +144,7 @@ async def test_single_sign_on_certificates_are_left_out_of_expiry_gauge(lab: Mea
 
 
 async def test_expiry_gauge_reports_active_ca_that_expires_first(lab: MeasuredManager) -> None:
-    """The root CA is valid twice as long as the two intermediate CAs."""
+    """The intermediate CAs expire long before the root CA, so the gauge must cover them too."""
     before = await lab.read()
     life_s = INTERMEDIATE_LIFE.total_seconds()
     left_s = before["strongroom_certificate_seconds_left{authority}"]
@@ -155,7 +157,7 @@ async def test_expiry_gauge_reports_active_ca_that_expires_first(lab: MeasuredMa
     assert left_s > ROOT_LIFE.total_seconds() - DAY_S
 
 
-async def test_receipts_count_until_acknowledged_or_the_node_is_evicted(
+async def test_delivery_counts_as_pending_until_acknowledged_or_its_node_is_evicted(
     lab: MeasuredManager,
 ) -> None:
     node_id = await lab.control.join("n1")
@@ -176,7 +178,9 @@ async def test_receipts_count_until_acknowledged_or_the_node_is_evicted(
     assert found["strongroom_delivery_seconds_count"] == 1
 
 
-async def test_lagging_nodes_are_listed_by_id_with_age_of_oldest_receipt(lab: MeasuredManager):
+async def test_lagging_nodes_are_listed_by_id_with_the_age_of_their_oldest_pending_delivery(
+    lab: MeasuredManager,
+):
     first, second = await lab.control.join("n1"), await lab.control.join("n2")
     done = await lab.control.join("n3")
     await lab.write_receipt(first)
@@ -215,17 +219,17 @@ async def test_per_node_gauges_cover_only_the_hundred_longest_lagging_nodes(lab:
 
 
 def select_node_samples(found: dict[str, float]) -> dict[str, float]:
-    """Return the samples with a node as label."""
+    """Return the metric samples that have a node label."""
     return {name: value for name, value in found.items() if name.startswith("strongroom_node_")}
 
 
-async def test_receipts_written_before_manager_start_are_counted(lab: MeasuredManager) -> None:
+async def test_deliveries_recorded_before_the_manager_started_are_counted(lab: MeasuredManager):
     await lab.write_receipt(await lab.control.join("n1"))
     fresh = MeasuredManager(lab.control, Metrics(), lab.control.clock)
     assert (await fresh.read())["strongroom_receipts_unacknowledged"] == 1
 
 
-async def test_engine_operations_are_counted_by_outcome(lab: MeasuredManager) -> None:
+async def test_storage_engine_operations_are_counted_by_outcome(lab: MeasuredManager) -> None:
     before = await lab.read()
     await lab.control.store.barrier()
     await lab.control.create_secret("db")
@@ -237,7 +241,9 @@ async def test_engine_operations_are_counted_by_outcome(lab: MeasuredManager) ->
         assert found[name] > before.get(name, 0.0), name
 
 
-async def test_manager_reports_audit_links_gauge_only_while_duty_holder(lab: MeasuredManager):
+async def test_only_the_manager_running_background_jobs_reports_the_audit_record_count(
+    lab: MeasuredManager,
+):
     engine = lab.control.store.engine
     found = await lab.read()
     assert found["strongroom_duty_holder"] == 0
@@ -253,9 +259,11 @@ async def test_manager_reports_audit_links_gauge_only_while_duty_holder(lab: Mea
     assert found["strongroom_managers{down}"] == 0
 
 
-async def test_other_gauges_work_without_the_engine(lab: MeasuredManager) -> None:
+async def test_gauges_that_need_no_storage_engine_are_reported_while_it_is_unavailable(
+    lab: MeasuredManager,
+):
     class EngineWithoutQuorum:
-        """An engine without a quorum."""
+        """A fake storage engine that behaves as if it had lost its quorum."""
 
         async def status(self) -> Any:
             raise NoQuorum
@@ -269,7 +277,7 @@ async def test_other_gauges_work_without_the_engine(lab: MeasuredManager) -> Non
 
 @pytest.mark.threat("T-45")
 async def test_metrics_contain_no_object_names_or_secret_values(lab: MeasuredManager) -> None:
-    """The store holds a named secret, service and node, so there are names that could leak."""
+    """Neither secret values nor names of secrets, services or nodes may appear in metrics."""
     await lab.control.create_secret("canary-7f3a-secret", b"canary-7f3a-value")
     await lab.control.create_service("canary-7f3a-service", "canary-7f3a-secret")
     node_id = await lab.control.join("canary-7f3a-node")
@@ -315,7 +323,7 @@ async def test_node_label_is_the_random_id_instead_of_the_name(
     assert 'node="canary-7f3a-node"' in await scrape_metrics()
 
 
-def test_state_gauge_lists_every_state_and_sets_only_the_current() -> None:
+def test_state_gauge_is_1_for_the_current_state_and_0_for_all_others() -> None:
     state, ready = state_gauges(State.LOCKED, ready=False)
     assert set(state.values) == {member.value for member in State}
     assert {name for name, value in state.values.items() if value} == {"locked"}

@@ -96,7 +96,7 @@ async def test_access_report_names_the_role_scope_or_team_behind_each_entry(
     ]
 
 
-async def test_access_report_includes_access_through_a_service_that_kept_the_secret(
+async def test_access_report_includes_indirect_access_through_a_service_using_the_secret(
     lab: ControlLab, teams
 ) -> None:
     await lab.create_service("shop", "db", labels={"team": "red"})
@@ -112,7 +112,7 @@ async def test_access_report_includes_access_through_a_service_that_kept_the_sec
 
 
 @pytest.mark.usefixtures("teams")
-async def test_suspended_rights_are_listed_as_waiting(lab: ControlLab) -> None:
+async def test_access_report_lists_suspended_rights_as_awaiting_approval(lab: ControlLab) -> None:
     await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None))))
     waiting = [name for name, what in list_access(lab, "waits_for") if what == "admission"]
     assert waiting == ["grouped", "owner", "user", "devs", "ops"]

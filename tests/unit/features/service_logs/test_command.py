@@ -88,7 +88,7 @@ def test_service_logs_names_a_node_that_does_not_respond(
     assert done.err == "strongroom: no output from w9: the node does not answer\n"
 
 
-def test_follow_resumes_at_the_cursor_and_warns_of_a_silent_node_once(
+def test_following_logs_resumes_at_the_cursor_and_warns_once_of_an_unresponsive_node(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command, "POLL_S", 0.0)
@@ -114,7 +114,7 @@ def test_follow_resumes_at_the_cursor_and_warns_of_a_silent_node_once(
     ]
 
 
-def test_follow_retries_after_too_many_requests(
+def test_following_logs_retries_after_a_too_many_requests_error(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command, "POLL_S", 0.0)
@@ -142,7 +142,7 @@ def test_invalid_tail_is_refused_before_any_request(
     assert manager.requests == []
 
 
-def test_follow_reports_a_manager_outage_only_once(run, manager, context, monkeypatch):
+def test_following_logs_reports_a_manager_outage_only_once(run, manager, context, monkeypatch):
     monkeypatch.setattr(command, "POLL_S", 0.0)
     monkeypatch.setattr("strongroom.cluster.client.connection.RETRY_FOR_S", 0.0)
     away = 503, {"code": "no_quorum", "message": "no majority", "retryable": True}

@@ -48,7 +48,7 @@ async def test_log_lines_of_all_nodes_are_sorted_by_time(stage: LoggingService) 
     assert list_log_texts(await read_logs(stage, nodes=["n1"])) == ["said on n1"]
 
 
-async def test_log_cursor_is_sent_only_to_its_own_node(stage: LoggingService) -> None:
+async def test_each_node_is_sent_only_its_own_log_cursor(stage: LoggingService) -> None:
     await read_logs(stage, after={stage.ids["n2"]: 2.5})
     cursors = {node_id: after_s for node_id, _, _, after_s in stage.nodes.requests}
     assert cursors == {stage.ids["n1"]: None, stage.ids["n2"]: 2.5}
@@ -99,7 +99,9 @@ async def test_log_read_is_audited_before_any_node_responds(stage: LoggingServic
 async def test_following_logs_is_audited_once_per_caller_and_interval(
     stage: LoggingService,
 ) -> None:
-    """A caller's first read is audited even with a cursor, so a forged cursor hides nothing."""
+    """A caller could forge a cursor to pose as continuing an audited read, so each caller's first
+    read is always audited.
+    """
     after = {stage.ids["n1"]: 1.0}
     for _ in range(3):
         await read_logs(stage, after=after)
@@ -172,7 +174,7 @@ async def test_a_number_of_lines_out_of_range_is_refused(stage: LoggingService, 
 async def flood_with_reads(
     stage: LoggingService,
 ) -> tuple[list[asyncio.Task[dict[str, object]]], int]:
-    """Start more log reads than one team may run; return the admitted tasks and their number."""
+    """Start more log reads than one team may run; return the accepted reads and their count."""
     stage.nodes.gate.clear()
     team = [operator(f"d{number}", Role.DEPLOYER, team="red") for number in range(9)]
     reading = [
@@ -200,7 +202,7 @@ async def test_admin_can_read_logs_while_a_team_floods_the_manager_with_reads(
 
 
 @pytest.mark.control("T-74", without="cluster/control/fair_slots.py::FairSlots")
-async def test_without_fair_slots_a_teams_log_reads_lock_the_admin_out(
+async def test_one_teams_log_reads_would_lock_out_admins_without_a_per_team_limit(
     stage: LoggingService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def take(places: FairSlots, who: str, *, preferred: bool = False) -> bool:

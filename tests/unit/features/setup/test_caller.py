@@ -19,7 +19,7 @@ CONTEXT = Context("default", "admin", "admin", "example", (), "", (), 0, 0, Secr
 @pytest.mark.needs_root
 @pytest.mark.threat("T-190")
 @pytest.mark.control("T-190", without="cluster/client/caller.py::acting_as")
-def test_saving_context_cannot_write_to_roots_directory_through_symlink(monkeypatch):
+def test_saving_a_users_context_does_not_follow_a_symlink_into_a_root_owned_directory(monkeypatch):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         os.chown(directory, user.pw_uid, user.pw_gid)

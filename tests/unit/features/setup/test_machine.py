@@ -34,7 +34,7 @@ def prefix():
 @pytest.mark.threat("T-190")
 @pytest.mark.control("T-190", without="cluster/features/setup/machine.py::find_writable_by_others")
 @pytest.mark.parametrize("weakness", WEAKNESSES)
-def test_code_that_another_user_can_change_is_refused(prefix, weakness, monkeypatch):
+def test_setup_refuses_program_files_that_another_user_can_modify(prefix, weakness, monkeypatch):
     machine.require_only_root_writes(prefix, with_content=True)
     WEAKNESSES[weakness](prefix)
     with pytest.raises(Conflict, match="users other than root"):

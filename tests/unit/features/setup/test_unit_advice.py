@@ -34,7 +34,7 @@ def test_advice_suggests_making_read_write_paths_optional(tmp_path):
     assert not list(list_advice({}, tmp_path))
 
 
-def test_advice_lists_only_exec_units_without_restart_delay(tmp_path):
+def test_advice_to_add_a_restart_delay_covers_only_agent_exec_units_that_lack_one(tmp_path):
     unit = re.search(
         r"```ini\n(.*?)```", read_section(PAGES, "install#a-services-unit"), re.DOTALL
     )[1]

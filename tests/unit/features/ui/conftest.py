@@ -30,5 +30,5 @@ def compile_templates_once(compiled_templates, monkeypatch):
 
 @pytest.fixture
 def page(context: Context) -> Browser:
-    """A browser connected directly to the web UI, without the session and origin checks."""
+    """A fake browser connected directly to the web UI, bypassing its session and origin checks."""
     return Browser(application(Namespace(context=None), Clock()), "page")

@@ -18,7 +18,7 @@ LIMIT = f"max_bytes={RESPONSE_LIMIT}"
 def build_receipt(
     node: str, version: int, since: int, acked: int = 0, dropped: int = 0
 ) -> dict[str, Any]:
-    """Build a delivery receipt in the API's form. Times are hours of the day; 0 means never."""
+    """Build the API's record of one delivery. Times are hours of the day; 0 means never."""
     return {
         "secret": "db",
         "secret_id": "s" * 26,
@@ -99,7 +99,7 @@ def test_delivery_state_at_past_time_ignores_later_events() -> None:
     assert get_deliveries_at(None) == {"n1": [Delivery(2, "mounted")], "n2": [Delivery(2, "sent")]}
 
 
-def test_version_counts_as_held_by_node_until_it_is_dropped() -> None:
+def test_secret_version_is_shown_on_a_node_until_the_node_deletes_it() -> None:
     evicted = [{**row, "node_state": "evicted"} for row in HISTORY]
     assert by_node(evicted) == {"n1": [Delivery(2, "may have")], "n2": [Delivery(2, "may have")]}
     still_there = [build_receipt("n1", 1, 1, 2), build_receipt("n1", 2, 4, 5)]
@@ -108,7 +108,7 @@ def test_version_counts_as_held_by_node_until_it_is_dropped() -> None:
     assert by_node(gone) == {"n1": [Delivery(2, "dropped")]}
 
 
-def test_a_version_is_mounted_again_after_a_rollback() -> None:
+def test_old_secret_version_is_shown_as_mounted_again_after_a_rollback() -> None:
     rolled_back = [build_receipt("n1", 1, 1, 6), build_receipt("n1", 2, 4, 5, 6)]
     assert by_node(rolled_back) == {"n1": [Delivery(1, "mounted")]}
 
@@ -131,7 +131,7 @@ def test_deliveries_page_shows_current_and_past_versions_per_node(page: Browser,
     assert page.get("/deliveries?at=yesterday").status == 400
 
 
-def test_deliveries_page_suggests_secret_where_if_manager_is_too_old(
+def test_deliveries_page_suggests_a_cli_command_if_the_manager_is_too_old(
     page: Browser, manager: Canned
 ) -> None:
     manager.on("GET /v1/deliveries", (404, {"code": "not_found", "message": "no"}))
@@ -153,7 +153,7 @@ def test_entered_time_is_converted_to_api_timestamp() -> None:
     assert moment("2026-01-01T03:00") == format_hour(3)
 
 
-def test_secret_page_shows_services_schedule_signers_and_rotate_command(
+def test_secret_page_shows_its_services_rotation_schedule_signers_and_how_to_rotate(
     page: Browser, manager: Canned
 ) -> None:
     text = page.get("/secrets/db").text
@@ -177,7 +177,9 @@ def test_secret_page_shows_services_schedule_signers_and_rotate_command(
     assert "strongroom secret rotate db --generate" in text
 
 
-def test_timeline_marks_unknown_period_after_restore(page: Browser, manager: Canned) -> None:
+def test_timeline_shows_the_period_whose_history_a_restore_lost_as_unknown(
+    page: Browser, manager: Canned
+):
     periods = [{"since": format_hour(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
     manager.on("GET /v1/timeline/db", (200, {"periods": periods, "restored_at": format_hour(3)}))
     text = page.get("/secrets/db").text
@@ -186,7 +188,7 @@ def test_timeline_marks_unknown_period_after_restore(page: Browser, manager: Can
     assert "The store was restored" in text
 
 
-def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> None:
+def test_page_of_a_removed_secret_still_shows_its_deliveries(page: Browser, manager: Canned):
     manager.on("GET /v1/secrets/db", (404, {"code": "secret_not_found", "message": "no db"}))
     response = page.get("/secrets/db")
     assert response.status == 200
@@ -204,7 +206,7 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
-def test_node_page_says_rotation_depends_on_schedule_with_0_1_0_manager(
+def test_node_page_for_an_old_manager_says_eviction_rotates_secrets_with_a_schedule(
     page: Browser, manager: Canned
 ) -> None:
     old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}
@@ -212,7 +214,7 @@ def test_node_page_says_rotation_depends_on_schedule_with_0_1_0_manager(
     assert "rotates at once if it has a schedule" in page.get("/nodes/n1").text
 
 
-def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Canned) -> None:
+def test_list_of_nodes_holding_a_secret_is_paginated_by_the_manager(page: Browser, manager: Canned):
     where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
     manager.on("GET /v1/secrets/db/where", (200, where))
     text = page.get("/secrets/db?node=n&nodes_after=a").text
@@ -221,7 +223,9 @@ def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Cann
     assert 'href="?node=n&amp;nodes_after=n2"' in text
 
 
-def test_node_page_explains_section_that_role_may_not_see(page: Browser, manager: Canned) -> None:
+def test_node_page_explains_why_a_section_is_hidden_from_the_users_role(
+    page: Browser, manager: Canned
+):
     denied = (403, {"code": "permission_denied", "message": "no"})
     manager.on("GET /v1/nodes/n1/exposure", denied)
     assert "the role admin may not see this" in page.get("/nodes/n1").text

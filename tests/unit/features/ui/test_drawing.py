@@ -73,7 +73,7 @@ def strip_tags(html: str) -> str:
 
 
 def test_node_in_unknown_state_is_labelled_not_connected_yet() -> None:
-    """Nodes are also in this state after a restore, so "never connected" would be wrong."""
+    """After a restore nodes are in the state `unknown`, so "never connected" would be wrong."""
     (drawn,) = picture([], {"nodes": [build_node("n1", "unknown")]}).below
     assert drawn.away == "not connected yet"
 
@@ -102,7 +102,7 @@ def test_quorum_is_a_majority_of_voting_managers(states: str, is_lost: bool) -> 
 
 
 @pytest.mark.parametrize("size", [1, 13, 333, 5_000])
-def test_group_has_a_square_per_node_within_its_bounds(size: int) -> None:
+def test_box_for_a_group_of_nodes_contains_one_square_per_node(size: int) -> None:
     managers = [Manager(f"m{number}", "", "ready") for number in range(3)]
     drawn = picture(managers, build_grouped_topology(size, 0, size, away=3))
     assert [box.group["nodes"] for box in drawn.groups] == [size, 0, size]
@@ -112,7 +112,7 @@ def test_group_has_a_square_per_node_within_its_bounds(size: int) -> None:
     assert all(int(x) < group.width and int(y) < group.height for x, y in corners)
 
 
-def test_diagram_labels_states_of_managers_nodes_and_deliveries(page: Browser) -> None:
+def test_diagram_shows_the_states_of_managers_nodes_and_deliveries(page: Browser) -> None:
     html = page.get("/picture").text
     for words in ("n2 cut off since 03:00", "m2 down or locked", "m0 leader", "db sending v2"):
         assert words in strip_tags(html)
@@ -151,7 +151,7 @@ def test_last_diagram_stays_while_no_manager_is_available(
     assert "via m1" not in text
 
 
-def test_managers_are_drawn_before_first_successful_response(
+def test_diagram_shows_managers_even_before_any_manager_has_responded(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)

@@ -92,7 +92,7 @@ def test_session_cookie_is_httponly_samesite_strict_and_host_only(guarded: Guard
     ],
 )
 def test_cross_site_requests_are_refused(client: Browser, headers: dict[str, str]) -> None:
-    """The requests carry the session cookie, so the check does not depend on SameSite."""
+    """Cross-site requests must fail even if a browser ignores SameSite and sends the cookie."""
     assert client.get("/", **headers).status in {403, 421}
     own = {"host": HOST, "origin": f"http://{HOST}", "sec_fetch_site": "same-origin"}
     assert client.get("/", **own).text == "the page"

@@ -45,7 +45,9 @@ def test_same_port_is_bound_on_all_loopback_addresses() -> None:
 @pytest.mark.threat("T-89")
 @pytest.mark.control("T-89", without="cluster/features/ui/server.py::listen")
 def test_other_user_cannot_bind_ui_port_on_second_loopback_address(monkeypatch: pytest.MonkeyPatch):
-    """An attacker on the loopback address that browsers try first would receive the login URL."""
+    """`localhost` has an IPv4 and an IPv6 address. If the UI bound only one, another user could
+    listen on the other and capture the login URL.
+    """
     monkeypatch.setattr(server, "_FAMILIES", (FIRST, SECOND))
     with (
         open_listeners() as places,
@@ -60,7 +62,9 @@ def test_other_user_cannot_bind_ui_port_on_second_loopback_address(monkeypatch: 
         assert thief.getsockname() == (SECOND[1], places[0][1])
 
 
-def test_a_port_that_is_taken_on_one_address_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ui_does_not_use_a_port_that_is_busy_on_any_loopback_address(
+    monkeypatch: pytest.MonkeyPatch,
+):
     monkeypatch.setattr(server, "_FAMILIES", (FIRST, SECOND))
     with socket.socket() as other:
         other.bind((SECOND[1], 0))

@@ -11,7 +11,7 @@ START = datetime(2026, 1, 1, 1, tzinfo=UTC)
 PERIOD = {"since": format_hour(1), "version": 2}
 
 
-def test_each_period_has_a_bar_above_an_axis() -> None:
+def test_timeline_draws_one_bar_per_period_above_the_time_axis() -> None:
     now = START + timedelta(hours=5, minutes=59, seconds=30)
     (first, second), ticks = timeline([PERIOD, {"since": format_hour(4), "version": 1}], now)
     assert first.x == 0

@@ -28,7 +28,7 @@ def list_suggestions(page: Browser, manager: Canned, **secret: object) -> list[s
 
 
 def test_generate_flag_is_not_suggested_for_manually_set_secret(page: Browser, manager: Canned):
-    """A generated password would not match the password that the database expects."""
+    """A manually set secret must match an outside system, so a random value would break logins."""
     assert list_suggestions(page, manager) == ["where db", "rotate db FILE", "rollback db --to 1"]
 
 
@@ -46,7 +46,9 @@ def test_rollback_to_unusable_version_is_not_suggested(page: Browser, manager: C
     assert list_suggestions(page, manager, versions=versions) == ["where db", "rotate db FILE"]
 
 
-def test_rollback_is_not_suggested_for_secret_rotated_by_hook(page: Browser, manager: Canned):
+def test_rollback_is_not_suggested_for_a_secret_with_a_rotation_hook(
+    page: Browser, manager: Canned
+):
     found = list_suggestions(page, manager, schedule={**SCHEDULE, "hook": "postgres"})
     assert found == ["where db", "rotation db", "rotate db --generate"]
 
@@ -58,7 +60,7 @@ def test_rollback_is_not_suggested_for_secret_rotated_by_hook(page: Browser, man
         ("control", ["rotate db FILE", "rollback db --to 1"], ["NAME FILE --label team=red"]),
     ],
 )
-def test_a_member_gets_only_commands_that_their_teams_allow(
+def test_team_member_is_shown_only_commands_that_their_teams_may_run(
     page: Browser, manager: Canned, files: ContextFiles, context: Context, level, changes, creates
 ) -> None:
     files.save(context._replace(role="member"))
@@ -78,7 +80,9 @@ def test_secret_page_warns_only_of_its_own_paused_rollout(page: Browser, manager
     assert ("is paused: web on n1: unhealthy" in page.get("/secrets/db").text) == (not other)
 
 
-def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned) -> None:
+def test_page_does_not_request_data_again_after_permission_was_denied(
+    page: Browser, manager: Canned
+):
     """Every denied request is audited, so a page that refreshes itself would flood the log."""
     manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))
     assert list_suggestions(page, manager) == list_suggestions(page, manager) != []
@@ -159,7 +163,7 @@ def test_hostile_text_is_escaped_on_list_and_detail_pages(page: Browser, manager
 
 
 @pytest.mark.parametrize("others", [0, 1])
-def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others):
+def test_secret_kept_only_for_a_service_rollback_is_not_shown_as_in_use(page, manager, others):
     usage = {"used_by": ["web"], "rollback_only": ["web"], "used_by_others": others}
     assert ("rm db --drop-rollback" in list_suggestions(page, manager, **usage)) == (not others)
     manager.on("GET /v1/search", (200, {"found": 1, "attention": {}, "secrets": [SECRET | usage]}))
@@ -170,7 +174,7 @@ def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others
         assert ("rollback only" in text) == (not others)
 
 
-def test_the_start_page_of_dev_has_no_advice_for_production(
+def test_start_page_of_a_dev_cluster_shows_no_production_advice(
     page: Browser,
     manager: Canned,
     context: Context,

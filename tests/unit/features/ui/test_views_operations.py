@@ -104,7 +104,7 @@ def test_waiting_rollout_shows_reason_and_no_full_progress_bar(page: Browser, ma
     assert ">running<" not in text
 
 
-def test_rollback_is_listed_as_back_to_version(page: Browser, manager: Canned) -> None:
+def test_rollouts_page_distinguishes_a_rollback_from_a_new_version(page: Browser, manager: Canned):
     rollouts = [{**ROLLOUT, "before": 1}, {**ROLLOUT, "version": 1, "before": 2}]
     manager.on("GET /v1/rollouts", (200, {"rollouts": rollouts}))
     listed = re.findall("db, (.*?)<", page.get("/rollouts").text)
@@ -156,7 +156,7 @@ def test_audit_page_passes_filters_to_manager_and_shows_entries(page: Browser, m
     assert f"strongroom audit query --request-id {'q' * 26} --refused" in text
 
 
-def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manager: Canned) -> None:
+def test_audit_page_shows_the_node_and_secrets_of_each_delivery(page: Browser, manager: Canned):
     objects = [
         {"resource": "secret/db", "id": "a" * 26, "version": 2},
         {"resource": "", "id": "b" * 26, "version": 1},
@@ -184,7 +184,7 @@ def test_audit_page_explains_denied_permission(page: Browser, manager: Canned) -
 
 
 def test_audit_page_does_not_refresh_itself(page: Browser, manager: Canned) -> None:
-    """Every read of the audit log adds an entry to the log."""
+    """Reading the audit log adds an entry to it, so automatic refreshes would flood the log."""
     manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": None}))
     assert "data-still" in page.get("/audit").text
     assert 'document.querySelector("[data-still]")' in page.get("/static/live.js").text
