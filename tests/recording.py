@@ -1,8 +1,7 @@
 """Records the README's animation on a cluster of three managers: `make recording`.
 
-Two real shells run on pseudo-terminals. The recorder only types; the picture shows what the
-terminals received, at the time at which they received it. Nothing is written unless the outcome was
-observed.
+Commands are typed into two real shells on pseudo-terminals. The animation replays their output with
+its real timing. It is saved only if the demo worked.
 """
 
 import os

@@ -120,12 +120,12 @@ class CrashableCluster:
 
     @property
     def lab(self) -> DispatchLab:
-        """The running manager."""
+        """The test harness around the manager that is currently running."""
         assert self._lab is not None
         return self._lab
 
     async def start_manager(self, fuse: Fuse | None = None) -> None:
-        """Start a new manager. The steps of `fuse` are counted from the end of the startup."""
+        """Start a new manager, which `fuse` can crash. Steps during startup are not counted."""
         await self.kill_manager()
         self.lives += 1
         self.fuse = Fuse()
@@ -173,7 +173,7 @@ class CrashableCluster:
         )
 
     async def deliver(self, name: str) -> None:
-        """Open a session as the named node, and acknowledge the first snapshot."""
+        """Connect to the manager as the node `name`, and acknowledge its initial assignments."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id)
         connection = FakeAgentConnection(lambda message: self._record_sent(node_id, message), keys)

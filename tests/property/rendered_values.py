@@ -19,7 +19,7 @@ def render(text: str, value: bytes) -> bytes:
 
 
 def try_render(text: str, value: bytes) -> bytes | None:
-    """Return the rendered text, or None if it was refused."""
+    """Render the template `text` with the secret `value`; return None if rendering is refused."""
     try:
         return render(text, value)
     except MountRefused:

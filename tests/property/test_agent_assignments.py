@@ -28,7 +28,10 @@ sets = st.lists(services, max_size=4, unique_by=lambda s: s.service_id)
 
 
 def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, ServiceAssignment]:
-    """Return the node's services after the plan; fail on any action that a kernel would refuse."""
+    """Apply the mount plan `made` to a model node, and return the node's services.
+
+    Fail on any action that a kernel would refuse.
+    """
     node = dict(node)
     for action in made.actions:
         service = action.service
@@ -48,7 +51,7 @@ def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, Serv
 
 
 @given(st.lists(sets, min_size=1, max_size=5), st.booleans())
-def test_applying_plan_mounts_exactly_the_accepted_services(
+def test_agents_mount_plan_mounts_exactly_the_services_that_it_did_not_refuse(
     history: list[list[ServiceAssignment]], share_uid: bool
 ) -> None:
     node: dict[str, ServiceAssignment] = {}
@@ -72,7 +75,9 @@ def test_applying_plan_mounts_exactly_the_accepted_services(
 
 
 @given(services)
-def test_new_spec_with_same_files_is_not_published_as_change(service: ServiceAssignment) -> None:
+def test_agent_does_not_treat_a_new_service_spec_with_the_same_files_as_a_change(
+    service: ServiceAssignment,
+):
     clean = msgspec.structs.replace(service, name="red", uid=1000, files=())
     later = msgspec.structs.replace(clean, spec_number=9)
     assert plan([later], {clean.service_id: clean}, share_uid=False).actions == (

@@ -139,7 +139,7 @@ def list_expected_files(world: ClusterState, node: str) -> set[tuple[str, str, s
 
 @pytest.mark.threat("T-05")
 @given(worlds())
-def test_assignments_match_naive_model(world: ClusterState) -> None:
+def test_secrets_assigned_to_each_node_match_a_reference_model(world: ClusterState) -> None:
     assigned = assignments_of(world.view, HERE)
     files = {
         (key, file.target, file.secret_id, file.version)
@@ -152,7 +152,7 @@ def test_assignments_match_naive_model(world: ClusterState) -> None:
 
 
 @given(worlds())
-def test_assignment_has_name_uid_and_spec_number_of_its_service(world: ClusterState) -> None:
+def test_node_assignment_carries_the_name_uid_and_spec_version_of_its_service(world: ClusterState):
     for key, assignment in assignments_of(world.view, HERE).items():
         service = world.services[key]
         assert assignment.name == service.name
@@ -164,7 +164,7 @@ def test_assignment_has_name_uid_and_spec_number_of_its_service(world: ClusterSt
 
 
 @given(worlds(), worlds())
-def test_applying_delta_to_sent_assignments_gives_desired_assignments(
+def test_applying_a_delta_to_a_nodes_old_assignments_gives_its_new_assignments(
     before: ClusterState, now: ClusterState
 ) -> None:
     sent, desired = assignments_of(before.view, HERE), assignments_of(now.view, HERE)

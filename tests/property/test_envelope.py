@@ -1,4 +1,4 @@
-"""Property tests of sealing and opening store records."""
+"""Property tests of encrypting (sealing) and decrypting (opening) store records."""
 
 import pytest
 from hypothesis import assume, given
@@ -36,7 +36,7 @@ def seal(  # one record of a keyring that has seen `epochs` rotations
 
 
 @given(SEEDS, KINDS, IDS, GENERATIONS, PLAINTEXTS, st.integers(min_value=0, max_value=5))
-def test_sealed_record_opens_to_original_plaintext(
+def test_encrypted_record_decrypts_to_original_plaintext(
     seed: int, kind: str, record_id: str, generation: int, plaintext: bytes, epochs: int
 ) -> None:
     keyring, engine_key, sealed = seal(seed, kind, record_id, generation, plaintext, epochs=epochs)
@@ -61,7 +61,7 @@ def test_any_change_to_sealed_record_is_detected(
 
 
 @given(SEEDS, KINDS, IDS, KINDS, IDS)
-def test_sealed_record_does_not_open_under_another_kind_or_id(
+def test_encrypted_record_cannot_be_decrypted_under_another_record_kind_or_id(
     seed: int, kind: str, record_id: str, other_kind: str, other_id: str
 ) -> None:
     assume((kind, record_id) != (other_kind, other_id))
@@ -75,7 +75,7 @@ def test_sealed_record_does_not_open_under_another_kind_or_id(
 
 
 @given(SEEDS, st.binary(max_size=600))
-def test_random_bytes_do_not_open_as_record(seed: int, candidate: bytes) -> None:
+def test_random_bytes_cannot_be_decrypted_as_a_record(seed: int, candidate: bytes) -> None:
     keyring, engine_key, _ = seal(seed, "secret", "one", 1, b"")
     with pytest.raises(OpenFailed):
         open_record(keyring, kind="secret", engine_key=engine_key, sealed=candidate)

@@ -1,4 +1,4 @@
-"""No change to a signed document makes it approve other digests, or name another key."""
+"""Tampering with an image signature cannot change which images it approves or who signed it."""
 
 import base64
 import contextlib
@@ -33,12 +33,12 @@ def assert_same_or_refused(original, changed):
 
 
 @given(st.sampled_from([BUNDLE, *SSH_DOCUMENTS]), st.data())
-def test_a_changed_document_means_the_same_or_is_refused(document, data):
+def test_tampered_image_signature_is_refused_unless_its_meaning_is_unchanged(document, data):
     assert_same_or_refused(document, splice(data, document))
 
 
 @given(st.sampled_from(SSH_DOCUMENTS), st.data())
-def test_a_changed_ssh_signature_means_the_same_or_is_refused(document, data):
+def test_tampered_ssh_signature_is_refused_unless_its_meaning_is_unchanged(document, data):
     armoured = document.split(b"-----")[2]
     changed = base64.b64encode(splice(data, base64.b64decode(armoured)))
     assert_same_or_refused(document, document.replace(armoured, b"\n%b\n" % changed))

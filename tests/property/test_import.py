@@ -53,7 +53,9 @@ def test_vault_text_is_imported_unchanged(values: dict[str, str], ascii_only: bo
 
 
 @given(st.text(string.printable, max_size=80) | VARIABLES, st.sampled_from(["", "app-"]))
-def test_mapping_key_to_secret_name_is_valid_and_idempotent(key: str, prefix: str) -> None:
+def test_converting_an_imported_key_to_a_secret_name_is_idempotent_and_gives_a_valid_name(
+    key: str, prefix: str
+):
     try:
         name = secret_name(key, prefix)
     except InvalidName:

@@ -1,4 +1,4 @@
-"""Join tokens have one spelling each, and nothing else parses."""
+"""Each join token has exactly one text form, and the parser refuses any other text."""
 
 import string
 
@@ -58,7 +58,7 @@ def test_part_of_a_token_is_refused(token: JoinToken, cut: int) -> None:
 
 
 @given(token=tokens)
-def test_token_does_not_show_its_secret(token: JoinToken) -> None:
+def test_repr_and_str_of_a_join_token_hide_its_secret(token: JoinToken) -> None:
     secret = token.format().rsplit("-", 1)[1]
     assume(token.secret.reveal().hex() != token.root_digest)
     assert secret not in repr(token) + str(token) + f"{token}"

@@ -36,7 +36,7 @@ def test_padding_adds_at_most_12_percent_above_minimum_size(size: int) -> None:
 
 
 @given(SIZES, SIZES)
-def test_a_longer_content_is_never_padded_shorter(first: int, second: int) -> None:
+def test_padded_size_never_decreases_as_content_grows(first: int, second: int) -> None:
     shorter, longer = sorted((first, second))
     assert aead.padded_size(shorter) <= aead.padded_size(longer)
 

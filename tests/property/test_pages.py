@@ -89,7 +89,7 @@ def test_pages_put_together_are_the_whole_list(
 
 
 @given(SECRETS, READERS, NAMES, st.integers(1, 8))
-def test_page_cursor_does_not_reveal_whether_hidden_secret_exists(
+def test_pagination_cursor_does_not_reveal_secrets_that_the_caller_may_not_see(
     secrets: dict[str, dict[str, str]], reader: Principal, after: str, limit: int
 ) -> None:
     without = {name: labels for name, labels in secrets.items() if name != after}
@@ -106,7 +106,7 @@ CHANGES = st.lists(st.tuples(NAMES, st.booleans()), max_size=20)
 
 
 @given(SECRETS, CHANGES, st.integers(1, 5))
-def test_paging_lists_unchanged_secrets_once_despite_other_changes(
+def test_pagination_lists_each_unchanged_secret_once_while_other_secrets_change(
     secrets: dict[str, dict[str, str]], changes: list[tuple[str, bool]], limit: int
 ) -> None:
     view = build_view(secrets)

@@ -109,7 +109,7 @@ def _build_task(service_id: str, node_id: str) -> TaskRecord:
 
 
 @given(worlds())
-def test_every_task_has_a_service_and_a_node_that_fits(world: ClusterState) -> None:
+def test_every_task_belongs_to_an_existing_service_and_is_on_an_eligible_node(world: ClusterState):
     after = world.after(world.place())
     services = {service.id: service for service in world.services}
     for task in after.tasks:
@@ -119,7 +119,7 @@ def test_every_task_has_a_service_and_a_node_that_fits(world: ClusterState) -> N
 
 
 @given(worlds())
-def test_new_tasks_go_to_nodes_with_a_session(world: ClusterState) -> None:
+def test_new_tasks_are_placed_only_on_ready_nodes(world: ClusterState) -> None:
     for task in world.place().create:
         assert world.states[task.node_id] is NodeState.READY
 
@@ -137,7 +137,9 @@ def test_services_with_same_uid_never_share_a_node(world: ClusterState) -> None:
 
 
 @given(worlds())
-def test_replicas_are_never_exceeded_and_shortages_are_reported(world: ClusterState) -> None:
+def test_placement_never_exceeds_the_replica_count_and_reports_missing_replicas(
+    world: ClusterState,
+):
     changes = world.place()
     after = world.after(changes)
     for service in world.services:
@@ -152,7 +154,7 @@ def test_replicas_are_never_exceeded_and_shortages_are_reported(world: ClusterSt
 
 
 @given(worlds())
-def test_a_shortage_means_that_no_node_was_free(world: ClusterState) -> None:
+def test_replicas_are_reported_missing_only_if_no_eligible_node_is_free(world: ClusterState):
     changes = world.place()
     after = world.after(changes)
     uids = {service.id: service.spec.uid for service in world.services}
@@ -172,7 +174,7 @@ def test_a_shortage_means_that_no_node_was_free(world: ClusterState) -> None:
 
 
 @given(worlds())
-def test_placement_changes_nothing_after_two_rounds(world: ClusterState) -> None:
+def test_task_placement_converges_within_two_runs(world: ClusterState) -> None:
     after = world.after(world.place())
     again = after.place()
     converged = after.after(again)
@@ -183,7 +185,7 @@ def test_placement_changes_nothing_after_two_rounds(world: ClusterState) -> None
 
 @given(worlds())
 def test_task_on_eligible_node_is_not_removed(world: ClusterState) -> None:
-    """The exceptions are surplus replicas, nodes that are down, and uid conflicts."""
+    """Such a task is removed only if it is surplus, its node is down, or its uid conflicts."""
     removed = {task.id for task in world.place().remove}
     services = {service.id: service for service in world.services}
     for task in world.tasks:
@@ -216,7 +218,9 @@ def test_uid_conflict_removes_task_of_most_recently_updated_service(world: Clust
 
 
 @given(worlds())
-def test_shortage_in_service_inspect_agrees_with_full_placement(world: ClusterState) -> None:
+def test_service_inspect_reports_the_same_missing_replicas_as_the_placement_algorithm(
+    world: ClusterState,
+):
     for _ in range(3):
         world = world.after(world.place())
     view = View(str.encode)
@@ -262,7 +266,7 @@ def test_placement_does_not_depend_on_input_order(world: ClusterState, random: A
 
 
 @given(worlds())
-def test_global_services_are_on_every_node_that_is_free(world: ClusterState) -> None:
+def test_global_service_gets_a_task_on_every_node_that_can_run_it(world: ClusterState) -> None:
     after = world.after(world.place())
     uids = {service.id: service.spec.uid for service in world.services}
     before = {task.id for task in world.tasks}

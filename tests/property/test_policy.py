@@ -66,7 +66,7 @@ def _allows(principal: Principal, action: Action, resource: Resource) -> bool:
 
 
 @given(LABELS, RESOURCES)
-def test_deployers_change_only_what_carries_all_their_labels(
+def test_deployer_can_change_others_objects_only_if_they_have_all_the_deployers_labels(
     labels: dict[str, str], resource: Resource
 ) -> None:
     identity = SpiffeId("lab.example", Kind.OPERATOR, "one")
@@ -95,7 +95,7 @@ def test_admin_has_every_right_of_deployer_and_auditor(
 
 
 @given(PRINCIPALS, LABELS)
-def test_objects_are_visible_to_admin_auditor_and_matching_deployer(
+def test_object_is_visible_to_admins_auditors_and_deployers_with_matching_labels(
     principal: Principal, labels: dict[str, str]
 ) -> None:
     shown = in_reach(principal, labels)

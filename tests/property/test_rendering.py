@@ -115,7 +115,7 @@ def _parse_pgpass_password(line: bytes) -> bytes:
 
 
 @given(value=BYTES)
-def test_an_inserted_value_is_never_searched_for_references(value: bytes) -> None:
+def test_template_syntax_inside_a_secret_value_is_not_expanded(value: bytes) -> None:
     value = b'{{ secret "other" }}' + value
     assert render('{{ secret "pw" }}{{ secret "pw" }}', value) == value * 2
 
@@ -199,7 +199,9 @@ def test_dotenv_xml_and_toml_filters_round_trip_or_refuse_any_text(read, value: 
         *(("xml", value.encode()) for value in "\0\x1b\uffff"),
     ],
 )
-def test_a_value_that_the_format_cannot_hold_is_refused(escape: str, value: bytes) -> None:
+def test_template_filter_refuses_a_value_that_its_file_format_cannot_represent(
+    escape: str, value: bytes
+):
     with pytest.raises(MountRefused, match=r"^secret pw ") as refused:
         render(f'A={{{{ secret "pw" | {escape} }}}}', b"c4n4ry" + value)
     assert "c4n4ry" not in refused.value.message
@@ -223,7 +225,7 @@ def test_field_filter_agrees_with_json_parser(field, other, is_ascii, indent):
 
 
 @given(value=BYTES | st.binary(min_size=60))
-def test_base64_filters_encode_unwrapped_and_decode_all_variants(value):
+def test_base64_filters_encode_without_line_breaks_and_decode_all_base64_variants(value):
     encoded = render('{{ secret "pw" | base64 }}', value)
     assert base64.b64decode(encoded, validate=True) == value
     for text in (encoded, base64.encodebytes(value), base64.urlsafe_b64encode(value).rstrip(b"=")):
@@ -231,7 +233,7 @@ def test_base64_filters_encode_unwrapped_and_decode_all_variants(value):
 
 
 @given(value=BYTES, escape=st.sampled_from([escape for escape in Escape if escape]))
-def test_escaping_is_the_same_after_other_filters(value, escape):
+def test_escape_filter_gives_the_same_result_alone_and_at_the_end_of_a_filter_chain(value, escape):
     text = ("a: " if escape == "yaml" else "a=") + '{{ secret "pw" | %s }}'
     packed = b'{"a": "%b"}' % base64.b64encode(value)
     found = try_render(text % f'field "a" | base64-decode | {escape}', packed)

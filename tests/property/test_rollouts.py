@@ -1,6 +1,6 @@
-"""Rollouts proceed one group at a time, in any order of reports, node failures and delays.
+"""Rollouts update one group of nodes at a time, in any order of reports, failures and delays.
 
-Each simulated node mounts the version that `RolloutHolds` assigns, when the test lets it report.
+The nodes are simulated. The test decides when each node mounts and reports its assigned version.
 """
 
 from collections.abc import Callable
@@ -198,7 +198,7 @@ EVENTS: tuple[Event, ...] = (Fleet.report, Fleet.report, _fall_ill, _go_down, _c
 
 
 @given(fleets, st.lists(st.tuples(st.sampled_from(EVENTS), st.integers(0, 5)), max_size=60))
-def test_node_keeps_old_version_until_rollout_releases_its_group(
+def test_node_keeps_old_version_until_the_rollout_reaches_its_group(
     fleet: Fleet, events: list[tuple[Event, int]]
 ) -> None:
     for event, number in events:

@@ -97,7 +97,7 @@ async def test_rotation_finishes_despite_manager_crash(
 
 
 @pytest.mark.parametrize("dies_before", range(2, 22, 3))
-async def test_failed_confirm_hook_rolls_back_despite_manager_crash(
+async def test_rotation_rolls_back_if_the_hooks_confirm_step_fails_even_after_a_manager_crash(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.refuses.add(CONFIRM)
@@ -111,7 +111,7 @@ async def test_failed_confirm_hook_rolls_back_despite_manager_crash(
 
 
 @pytest.mark.parametrize("dies_before", range(1, 14, 3))
-async def test_lost_hook_responses_and_manager_crash_keep_old_version(
+async def test_rotation_keeps_the_old_version_if_hook_responses_are_lost_and_the_manager_crashes(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.lost.add(PREPARE)

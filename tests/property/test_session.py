@@ -41,7 +41,7 @@ def catch_up(peer: ScriptedPeer, first: ScriptedPeer) -> None:
 
 
 def build_manager(counter: int, unique: str, *services: ServiceAssignment) -> ScriptedPeer:
-    """Return a fake manager whose store has the incarnation (`counter`, `unique`)."""
+    """Return a fake manager. `counter` and `unique` identify its store; a restore changes them."""
     peer = ScriptedPeer(*services)
     peer.revision = RevisionPair(counter, unique, 1)
     return peer
@@ -122,7 +122,7 @@ def test_leased_files_are_wiped_when_lease_expires(script: list[Step]) -> None:
 
 
 @given(scripts(30, leased=False))
-def test_agent_refuses_older_or_diverged_store(script: list[Step]) -> None:
+def test_agent_refuses_a_manager_whose_store_is_older_or_has_diverged(script: list[Step]) -> None:
     driver = SessionDriver(build_manager(5, "first"))
     driver.start()
     play(driver, script)

@@ -61,7 +61,10 @@ def count_by_label(nodes: Sequence[NodeRecord], ids: set[str], label: str) -> Co
 
 
 def is_even(held: Mapping[str, int], room: Mapping[str, int]) -> bool:
-    """Return whether every group with a free node is at most one task behind the fullest group."""
+    """Return whether tasks are spread evenly over groups of nodes, such as zones.
+
+    A group with a free node may have at most one task fewer than the fullest group.
+    """
     with_room = [held.get(value, 0) for value in room if held.get(value, 0) < room[value]]
     return not with_room or max(held.values(), default=0) - min(with_room) <= 1
 
@@ -144,12 +147,12 @@ def test_spreading_by_label_that_no_node_has_changes_nothing(
     assert list_used_nodes((), plain, "b") == list_used_nodes((), preferring, "b")
 
 
-def test_nodes_without_the_label_are_one_group() -> None:
+def test_spreading_by_label_treats_all_nodes_without_that_label_as_one_group() -> None:
     nodes = [build_node(0), build_node(1), build_node(2), build_node(3, zone="a")]
     assert "n3" in list_used_nodes((), run_placement([build_service(2, ZONE)], nodes))
 
 
-def test_within_a_group_the_least_loaded_node_is_taken() -> None:
+def test_spread_placement_chooses_the_least_loaded_node_within_a_group() -> None:
     nodes = [build_node(0, zone="a"), build_node(1, zone="a"), build_node(2, zone="b")]
     older = build_service(1, name="old", uid=1)
     changes = run_placement(
@@ -219,7 +222,7 @@ numbers = st.sets(st.integers(0, 8))
 def test_node_ranking_matches_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], load: list[int], where: set[int], many: int
 ) -> None:
-    """Existing tasks may be on nodes, and in zones, that are not among the candidates."""
+    """The ranking must handle existing tasks on nodes or in zones that get no new tasks."""
 
     def rank(candidate: NodeRecord) -> tuple[int, str]:
         return load[int(candidate.id[1:])], candidate.id
@@ -299,7 +302,10 @@ def test_spread_placement_matches_naive_model(
 def test_removal_of_surplus_tasks_matches_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], kinds: list[str], replicas: int
 ) -> None:
-    """Tasks on down nodes are removed first, then unhealthy tasks. All count towards the spread."""
+    """Tasks on down nodes are removed first, then unhealthy tasks.
+
+    Both kinds still count when the numbers of tasks per zone are compared.
+    """
     tasks = [build_task(n.id) for n in nodes]
     of = {n.id: kinds[int(n.id[1:])] for n in nodes}
     states = {i: NodeState.DOWN if kind == "d" else NodeState.READY for i, kind in of.items()}

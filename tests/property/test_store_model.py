@@ -1,8 +1,7 @@
-"""Random interleavings of writes from two managers, against a naive model.
+"""Compares random interleavings of writes from two managers with a dictionary as the model.
 
-The model is one dictionary. A write succeeds if and only if nothing it was decided from has
-changed; nothing that was acknowledged is lost; both managers end with what the model holds, and
-without a fault.
+A write must succeed exactly if the records that it read are unchanged. No acknowledged write may be
+lost. In the end, both managers' stores must be consistent and equal to the model.
 """
 
 import asyncio
@@ -157,5 +156,5 @@ async def count_up(rounds: list[int], seed: int) -> None:
 
 @settings(max_examples=20)
 @given(rounds=st.lists(st.integers(1, 12), min_size=1, max_size=8), seed=st.integers(0, 2**32))
-def test_a_stale_write_never_overwrites(rounds: list[int], seed: int) -> None:
+def test_write_based_on_a_stale_read_never_overwrites_newer_data(rounds: list[int], seed: int):
     asyncio.run(count_up(rounds, seed))

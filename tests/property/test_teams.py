@@ -78,7 +78,7 @@ def compute_expected_rank(
 
 
 @given(ANN, TEAMS, LABELS)
-def test_rights_are_the_highest_that_any_team_grants(
+def test_operator_gets_the_highest_access_level_that_any_of_their_teams_grants(
     ann: OperatorRecord, teams: list[TeamRecord], labels: dict[str, str]
 ) -> None:
     view = View(str.encode)

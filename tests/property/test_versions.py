@@ -176,7 +176,7 @@ TestVersions = Versions.TestCase
 TestVersions.settings = settings(max_examples=60, stateful_step_count=40)
 
 
-def test_rolled_back_version_is_pruned_first_and_skipped_by_rollback() -> None:
+def test_version_undone_by_a_rollback_is_pruned_first_and_skipped_by_later_rollbacks() -> None:
     machine = Versions()
     good = rotated(machine.secret, 1, 1_001.0, "test", overlap_s=0.0)
     bad = rotated(good, 1, 1_002.0, "test", overlap_s=0.0)
@@ -193,7 +193,7 @@ def test_rolled_back_version_is_pruned_first_and_skipped_by_rollback() -> None:
 
 
 def test_rollback_works_after_oldest_destroyed_versions_are_dropped() -> None:
-    """A record stays small however often its secret is rotated."""
+    """To stay small, a secret's record forgets its oldest destroyed versions."""
     machine = Versions()
     for _ in range(3 * MAX_DESTROYED_VERSIONS):
         machine.rotate(overlap_s=0.0)

@@ -75,19 +75,19 @@ def test_agent_message_does_not_decode_as_manager_message(message: FromAgent) ->
         wire.decode_from_manager(wire.encode(message))
 
 
-def test_oversized_message_is_refused_unread() -> None:
+def test_oversized_session_message_is_refused_as_malformed() -> None:
     with pytest.raises(MalformedMessage):
         wire.decode_from_agent(bytes(wire.MAX_AGENT_MESSAGE_BYTES + 1))
     with pytest.raises(MalformedMessage):
         wire.decode_from_manager(bytes(wire.MAX_MESSAGE_BYTES + 1))
 
 
-def test_repr_of_values_message_hides_the_value() -> None:
+def test_repr_of_a_message_carrying_secret_values_hides_them() -> None:
     values = Values((Value("id", 1, CANARY),))
     assert CANARY.decode() not in repr(values)
 
 
-def test_error_does_not_quote_the_message() -> None:
+def test_decoding_error_does_not_quote_the_malformed_message() -> None:
     data = wire.encode(Values((Value("id", 1, CANARY),)))
     with pytest.raises(MalformedMessage) as caught:
         wire.decode_from_agent(data)

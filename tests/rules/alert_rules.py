@@ -151,7 +151,7 @@ class _Reader:
                     yield f"{name}: {label} is never {wanted}"
 
     def _enclosed(self) -> list[str]:
-        """Return what is between the brackets that come next, without commas."""
+        """Return the items in the expression's next pair of brackets, without the commas."""
         found = []
         self._take()
         while (word := self._take()) not in {")", "}", "]", None}:

@@ -24,7 +24,7 @@ def git_clone() -> None:
 
 @pytest.fixture(scope="session")
 def modules() -> Mapping[str, ast.Module]:
-    """Return every hand-written module of both packages by its path from the checkout."""
+    """Return the parsed hand-written modules of `cluster` and `agent`, keyed by relative path."""
     return {
         path.relative_to(ROOT).as_posix(): ast.parse(path.read_text(), str(path))
         for package in ("cluster", "agent")

@@ -31,7 +31,7 @@ def is_within(name: str, package: str) -> bool:
 
 
 def nodes_of(module: ast.Module, *kinds: type[ast.AST]) -> list[ast.AST]:
-    """Return the nodes of these kinds. All checks share one walk of each module."""
+    """Return the AST nodes of the given types in `module`. Each module is traversed only once."""
     return [node for kind in kinds for node in _nodes_by_kind(module)[kind]]
 
 

@@ -1,4 +1,4 @@
-"""A test runs the advice of each `status` finding, or docs/design/advice.md says why none does."""
+"""Each fix that `status` suggests is run by a test, or is exempted in docs/design/advice.md."""
 
 import re
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 PAGE = "docs/design/advice.md"
 
 
-def test_advice_of_each_status_finding_is_tested_or_exempted(root):
+def test_each_fix_suggested_by_status_is_tested_or_listed_as_exempt(root):
     tested = {
         name.lower()
         for path in (root / "tests").rglob("test_*.py")

@@ -1,4 +1,4 @@
-"""The pages on the architecture match the tree: layers, features, code and the tour's steps."""
+"""The architecture docs agree with the source code on layers, features, symbols and tour steps."""
 
 import re
 import tomllib
@@ -45,7 +45,7 @@ def test_files_and_symbols_cited_in_guides_exist(root: Path) -> None:
     assert [place for place in places if not place.exists(root)] == []
 
 
-def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
+def test_files_and_tests_cited_in_the_trusted_computing_base_page_exist(root: Path) -> None:
     text = (root / "docs/design/trusted-base.md").read_text()
     assert [place for place in list_places(text) if not place.exists(root)] == []
     rows = [line for line in text.splitlines() if line.startswith(("| `cluster/", "| `agent/"))]
@@ -53,8 +53,8 @@ def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
     assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
 
 
-def test_trusted_base_page_cites_a_relevant_test_for_each_file(root: Path) -> None:
-    """A test that disables a protection in one file proves nothing about another file."""
+def test_trusted_computing_base_page_cites_a_relevant_test_for_each_source_file(root: Path) -> None:
+    """A cited test does not count for a file if it disables protections only in other files."""
     taken_away = defaultdict(set)
     for control in find_controls(root / "tests"):
         taken_away[control.test].add(control.without.path)
@@ -68,7 +68,7 @@ def test_trusted_base_page_cites_a_relevant_test_for_each_file(root: Path) -> No
     assert unshown == []
 
 
-def test_architecture_page_cites_correct_tour_steps_for_each_idea(root: Path) -> None:
+def test_architecture_page_cites_the_lab_tour_steps_that_show_each_design_idea(root: Path) -> None:
     ideas = re.findall(r"(?m)^### (.*)", read_section(root, f"{HOW_IT_WORKS}#the-five-ideas"))
     assert ideas == [idea[0].upper() + idea[1:] for idea in Idea]
     for idea in Idea:

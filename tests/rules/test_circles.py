@@ -29,7 +29,7 @@ def find_cycle(modules: Mapping[str, ast.Module]) -> list[str]:
 
 
 def test_manager_and_cli_modules_have_no_import_cycle(modules):
-    """Lower packages cannot be part of such a cycle, because the layer contracts forbid it."""
+    """Lower layers need no check, because import-linter forbids them to import these modules."""
     checked = re.compile("cluster/(cli|client|features|manager)/")
     cycle = find_cycle({path: modules[path] for path in modules if checked.match(path)})
     assert not cycle, " <- ".join(cycle)

@@ -24,7 +24,7 @@ def read_handout_part(tag: str, name: str) -> str:
     return re.search(rf'(?ms)^<{tag} id="{name}">(.*?)^</{tag}>', HANDOUT.read_text())[1]
 
 
-def test_handout_draws_each_service_on_its_node_of_the_tour() -> None:
+def test_class_handout_shows_each_service_on_the_same_node_as_the_lab_tour() -> None:
     drawn = {
         (service, node)
         for node in re.findall(r'<g id="(\w+)"', HANDOUT.read_text())
@@ -33,7 +33,7 @@ def test_handout_draws_each_service_on_its_node_of_the_tour() -> None:
     assert drawn == {(service.name, service.node) for service in SERVICES}
 
 
-def test_handout_has_the_first_lessons_exercises_with_their_titles_and_ideas() -> None:
+def test_class_handout_lists_the_title_and_topic_of_each_exercise_in_lesson_one() -> None:
     row = r"<code>(.*?)</code></td><td>(.*?)(?: \(.*\))?</td><td>idea (\d)"
     tasks = map(task_named, list_exercises(FIVE_IDEAS))
     assert re.findall(row, read_handout_part("table", "exercises")) == [
@@ -41,7 +41,7 @@ def test_handout_has_the_first_lessons_exercises_with_their_titles_and_ideas() -
     ]
 
 
-def test_handout_has_the_five_ideas_in_order() -> None:
+def test_class_handout_lists_the_five_design_ideas_in_order() -> None:
     headings = re.findall(r"<li><h2>(.*?)</h2>", HANDOUT.read_text())
     assert [heading.lower() for heading in headings] == [idea.lower() for idea in Idea]
 
@@ -61,14 +61,14 @@ def test_teaching_guide_has_solution_for_each_handout_question() -> None:
     assert len(re.findall(r"(?m)^\d+\. ", solutions)) == questions
 
 
-def test_first_lesson_has_an_exercise_for_each_idea() -> None:
+def test_lesson_one_has_an_exercise_for_each_core_design_idea() -> None:
     practised = re.findall(r"\| ([\w ]+) \| exercise \[`([\w-]+)`", read_plan(FIVE_IDEAS))
     assert sorted(idea for idea, _ in practised) == sorted(Idea)
     assert set(practised) <= {(task.idea, task.name) for task in TASKS}
 
 
 @pytest.mark.parametrize("lesson", [FIVE_IDEAS, LEAKS])
-def test_lesson_fills_90_minutes_and_gives_each_exercise_its_time(lesson: str) -> None:
+def test_lesson_plan_totals_90_minutes_and_allows_enough_time_for_each_exercise(lesson: str):
     minutes = {task.name: task.minutes for task in TASKS}
     assert set(list_exercises(lesson)) <= set(minutes)
     rows = re.findall(r"(?m)^\| (\d+)-(\d+) (?:.*exercise \[`([\w-]+)`)?", read_plan(lesson))

@@ -53,7 +53,7 @@ def modules_loaded_by_help(module: str) -> set[str]:
 
 
 @pytest.mark.parametrize("module", ["strongroom.cluster.cli.main", "strongroom.agent.cli.main"])
-def test_help_loads_nothing_heavy(module: str) -> None:
+def test_help_flag_imports_no_slow_modules(module: str) -> None:
     loaded = modules_loaded_by_help(module)
     assert "argparse" in loaded, "the probe saw no command line"
     assert loaded & HEAVY == set()
@@ -70,8 +70,8 @@ WORKLOAD_VERBS = (
 
 
 @pytest.mark.parametrize("verb", WORKLOAD_VERBS)
-def test_workload_verb_needs_only_the_standard_library(root: Path, verb: str) -> None:
-    """-I and -S leave no site-packages: what is not in the standard library cannot be imported."""
+def test_agent_command_run_by_applications_needs_only_the_standard_library(root: Path, verb: str):
+    """Python runs with `-I -S`, so importing anything outside the standard library fails."""
     source = f"import sys; sys.path.insert(0, {str(root)!r}); import strongroom.agent.{verb}"
     result = subprocess.run(
         [sys.executable, "-I", "-S", "-c", source], capture_output=True, text=True, check=False
@@ -105,10 +105,10 @@ sys.exit(code)
 @pytest.mark.parametrize(
     "words", [["get", "db"], ["get", "-n", "db"], ["get", "--newline", "db"]], ids=" ".join
 )
-async def test_plain_get_imports_no_slow_modules(
+async def test_agent_get_command_without_flags_imports_no_slow_modules(
     root: Path, tmp_path: Path, words: list[str]
 ) -> None:
-    """`--newline` needs argparse, which proves that the test can detect such an import."""
+    """To prove that it can detect a slow import, the test also runs `get --newline` (argparse)."""
     path = tmp_path / "s"
     access = Access(os.getuid(), os.getgid(), 0o600, None)
     server = LocalServer(path, access, lambda _request: SecretBytes(b"value"))

@@ -131,12 +131,12 @@ def test_tokens_and_digests_are_compared_in_constant_time(
         "match (a, b.digest):\n    case _: pass",
     ],
 )
-def test_search_finds_variable_time_comparison_of_token_or_digest(source: str) -> None:
+def test_timing_lint_detects_variable_time_comparison_of_token_or_digest(source: str) -> None:
     assert list(find_unsafe_comparisons(ast.parse(source)))
 
 
 @pytest.mark.parametrize(
     "source", ["a.token_id == b", "len(x) != 3", "serials == []", "a is token", "'-' in token"]
 )
-def test_search_ignores_harmless_comparison(source: str) -> None:
+def test_timing_lint_ignores_harmless_comparison(source: str) -> None:
     assert list(find_unsafe_comparisons(ast.parse(source))) == []

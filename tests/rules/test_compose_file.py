@@ -15,7 +15,7 @@ def load_services(root: Path) -> dict[str, str]:
 
 
 def test_each_image_is_built_by_one_service(root: Path) -> None:
-    """`docker compose build` builds all services at once; a second image of one name fails."""
+    """`docker compose build` builds in parallel, and fails if two services build the same image."""
     built: list[str] = []
     used: set[str] = set()
     for text in load_services(root).values():

@@ -22,7 +22,9 @@ def marked(root: Path) -> list[Control]:
     return find_controls(root / "tests")
 
 
-def test_every_threat_has_a_control_test(threats: dict[str, Row], marked: list[Control]) -> None:
+def test_every_threat_has_a_test_that_attacks_with_and_without_the_protection(
+    threats: dict[str, Row], marked: list[Control]
+):
     """For a new threat, mark a test with `@pytest.mark.control("T-NN", without="path::symbol")`.
 
     The test must show that the attack fails, and that it succeeds once that symbol is patched away.
@@ -32,7 +34,7 @@ def test_every_threat_has_a_control_test(threats: dict[str, Row], marked: list[C
     assert having - set(threats) == set(), "controls of rows that do not exist"
 
 
-def test_each_control_disables_a_mechanism_listed_for_its_threat(
+def test_each_threat_control_test_disables_a_protection_documented_for_its_threat(
     root: Path, threats: dict[str, Row], marked: list[Control]
 ) -> None:
     stray = [
@@ -45,14 +47,14 @@ def test_each_control_disables_a_mechanism_listed_for_its_threat(
     assert stray == []
 
 
-def test_each_control_test_has_at_least_two_assertions(marked: list[Control]) -> None:
-    """A control must check the attack both with and without the protection."""
+def test_each_threat_control_test_has_at_least_two_assertions(marked: list[Control]) -> None:
+    """One assertion must check an attack with its protection enabled, and one with it disabled."""
     assert [
         f"{control.test.path}::{control.test.symbol}" for control in marked if control.asserts < 2
     ] == []
 
 
-def test_control_marks_on_helper_functions_are_ignored() -> None:
+def test_pytest_control_marker_is_ignored_on_functions_that_are_not_tests() -> None:
     module = ast.parse(
         "@pytest.mark.control('T-01', without='a/b.py::c')\n"
         "def test_a():\n    assert x\n    with pytest.raises(E): y\n"
@@ -65,6 +67,6 @@ def test_control_marks_on_helper_functions_are_ignored() -> None:
 @pytest.mark.parametrize(
     "mark", ["control('T-01')", "control('T-01', 'x')", "control(without='x')"]
 )
-def test_control_mark_without_threat_or_mechanism_is_refused(mark: str) -> None:
+def test_pytest_control_marker_must_specify_a_threat_and_a_protection(mark: str) -> None:
     with pytest.raises(ValueError, match="a control reads"):
         find_controls_in(ast.parse(f"@pytest.mark.{mark}\ndef test_a(): ...\n"), "tests/x.py")

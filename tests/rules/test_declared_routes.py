@@ -29,17 +29,17 @@ def find_undeclared_paths(*applications: FastAPI) -> set[str]:
     return {route.path for route in routes if operation_of(route) is None}
 
 
-def test_every_route_is_declared() -> None:
+def test_every_http_route_has_an_api_declaration() -> None:
     assert find_undeclared_paths(*build_mocked_applications().values()) == set(UNDECLARED)
 
 
-def test_undeclared_route_is_found() -> None:
+def test_http_route_without_an_api_declaration_is_detected() -> None:
     application = build_mocked_applications()["join"]
     application.add_api_route("/v1/planted", lambda: None)
     assert "/v1/planted" in find_undeclared_paths(application)
 
 
-def test_every_operation_is_served_by_its_listener() -> None:
+def test_every_declared_api_operation_has_a_route_on_its_declared_listener() -> None:
     served = {
         (listener, operation_of(route))
         for listener, application in build_mocked_applications().items()
@@ -67,7 +67,7 @@ def is_trivial_handler(node: ast.AST) -> bool:
     return is_handler and len(body) == 1 and isinstance(body[0], ast.Return | ast.Expr)
 
 
-def test_few_route_handlers_only_forward_a_call(modules) -> None:
+def test_number_of_single_expression_route_handlers_stays_within_its_limit(modules) -> None:
     found = [
         f"{path}::{node.name}"
         for path, module in modules.items()

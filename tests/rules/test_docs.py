@@ -106,7 +106,7 @@ def test_docs_check_detects_unknown_command() -> None:
     assert find_unknown_commands(text, known) == {"strongroom secret shred"}
 
 
-def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> None:
+def test_doc_pages_sections_and_design_decisions_cited_in_the_code_exist(root: Path) -> None:
     places = {place for file in list_shipped_files(root) for place in find_page_references(file)}
     decisions = {
         number for file in list_sources(root) for number in _DECISION.findall(file.read_text())
@@ -150,7 +150,7 @@ def test_index_lists_every_page(root: Path) -> None:
     assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
 
 
-def test_each_page_of_the_guide_leads_to_the_next(root: Path) -> None:
+def test_each_user_guide_page_links_to_the_next_page(root: Path) -> None:
     docs = root / "docs"
     guide = [docs / link for link in _LINK.findall(read_section(docs, "README#the-guide"))]
     assert len(guide) > 1
@@ -167,7 +167,7 @@ def test_the_glossary_explains_only_words_that_pages_use(root: Path) -> None:
     assert [entry for entry in entries if not re.search(rf"\b{entry.lower()}", prose)] == []
 
 
-def test_only_the_pages_on_upgrades_and_formats_name_releases(root: Path) -> None:
+def test_release_numbers_appear_only_in_doc_pages_about_upgrades_and_formats(root: Path) -> None:
     changelog = (root / "CHANGELOG.md").read_text()
     releases = set(re.findall(r"^## \[([\d.]+)\](?! - Unreleased)", changelog, re.MULTILINE))
     naming = {

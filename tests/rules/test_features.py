@@ -1,4 +1,7 @@
-"""Applies the import rules of features to module names in strings, which import-linter misses."""
+"""Checks module names in string literals against the import rules for feature packages.
+
+import-linter does not see such names.
+"""
 
 import ast
 import re
@@ -11,7 +14,7 @@ NAME = re.compile(r"(?:^|(?<=[./]))features(?!\.py$)(?:[./](\w*)|$| import)")
 
 
 def list_named_features(module):
-    """Return the features in a module's strings, and "" for a name that is computed."""
+    """Return the feature packages named in a module's strings; a computed name appears as ""."""
     nodes = list(ast.walk(module))
     docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
     return {
@@ -22,7 +25,7 @@ def list_named_features(module):
     }
 
 
-def test_strings_name_only_features_that_may_be_imported(root, modules):
+def test_string_literals_refer_only_to_feature_packages_that_their_module_may_import(root, modules):
     allowed = load_needs(root) | {(name, name) for name in list_features(root)}
     strays = [
         f"{path}: features.{name}"

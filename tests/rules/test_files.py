@@ -21,7 +21,7 @@ def run_file_check(root: Path, where: Path, *names: str) -> subprocess.Completed
 
 
 @pytest.mark.usefixtures("git_clone")
-def test_all_tracked_files_pass_file_check(root: Path) -> None:
+def test_all_files_tracked_by_git_pass_the_check_files_script(root: Path) -> None:
     result = run_file_check(root, root)
     assert result.returncode == 0, result.stdout + result.stderr
 
@@ -41,7 +41,7 @@ def test_all_tracked_files_pass_file_check(root: Path) -> None:
         ("return\r\n", "carriage"),
     ],
 )
-def test_file_check_reports_bad_file_and_its_problem(
+def test_check_files_script_reports_an_offending_file_and_the_rule_that_it_breaks(
     root: Path, tmp_path: Path, text: str, problem: str
 ) -> None:
     (tmp_path / "bad.txt").write_bytes(text.encode())

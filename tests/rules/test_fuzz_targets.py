@@ -177,6 +177,6 @@ def test_every_decoder_is_fuzzed() -> None:
         "cluster/api/bodies.py::decode_body",
     ],
 )
-def test_decoder_search_finds_known_decoders(known: str) -> None:
+def test_scan_for_functions_that_need_fuzzing_finds_known_decoders(known: str) -> None:
     """A search that found nothing would make `test_every_decoder_is_fuzzed` meaningless."""
     assert known in find_decoders()

@@ -43,7 +43,7 @@ def find_unshared_imports(module: ast.Module) -> list[str]:
     ]
 
 
-def test_agent_imports_only_the_shared_modules(modules: Modules) -> None:
+def test_agent_imports_only_allowlisted_modules_from_the_cluster_package(modules: Modules) -> None:
     agent = {path: module for path, module in modules.items() if path.startswith("agent/")}
     strays = [f"{path}: {name}" for path in agent for name in find_unshared_imports(agent[path])]
     assert strays == []
@@ -65,7 +65,7 @@ def test_import_of_manager_only_module_is_detected(source: str) -> None:
     assert find_unshared_imports(ast.parse(source))
 
 
-def test_packages_are_imported_through_strongroom(modules: Modules) -> None:
+def test_internal_imports_use_the_strongroom_package_prefix(modules: Modules) -> None:
     """`import cluster` works in a checkout, evades every import rule, and fails when installed."""
     strays = [
         f"{path}: {name}"
@@ -76,7 +76,7 @@ def test_packages_are_imported_through_strongroom(modules: Modules) -> None:
     assert strays == []
 
 
-def test_cryptography_is_called_in_seal_and_pki_only(modules: Modules) -> None:
+def test_only_the_seal_and_pki_packages_call_the_cryptography_library(modules: Modules) -> None:
     """Other modules may only hold and encode the certificates and keys that seal and pki return."""
     strays = [
         f"{path}: {name}"
@@ -88,7 +88,7 @@ def test_cryptography_is_called_in_seal_and_pki_only(modules: Modules) -> None:
 
 
 def list_cryptography_imports(module: ast.Module) -> list[str]:
-    """Return what a module imports of cryptography beyond the types of certificates and keys."""
+    """Return a module's imports from `cryptography`, except certificate and key types."""
     return [
         name
         for name in imported_modules(module, for_types_too=False)
@@ -106,7 +106,7 @@ def list_curve_calls(module: ast.Module) -> list[str]:
     ]
 
 
-def test_cryptography_check_detects_signature_verification() -> None:
+def test_scan_for_cryptography_use_detects_signature_verification() -> None:
     module = ast.parse(
         "from cryptography import x509\nfrom cryptography.exceptions import InvalidSignature\n"
         "key: ec.EllipticCurvePublicKey\nkey.verify(signature, data, ec.ECDSA(SHA256()))\n"
@@ -115,7 +115,7 @@ def test_cryptography_check_detects_signature_verification() -> None:
     assert list_curve_calls(module) == ["ec.ECDSA"]
 
 
-def test_only_system_module_imports_sources_of_randomness(modules: Modules) -> None:
+def test_only_the_module_named_system_imports_sources_of_randomness(modules: Modules) -> None:
     """Ruff bans single calls. This test bans the whole modules `random`, `secrets` and `uuid`."""
     strays = [
         f"{path}: {name}"
@@ -129,7 +129,7 @@ def test_only_system_module_imports_sources_of_randomness(modules: Modules) -> N
 
 
 @pytest.mark.parametrize("package", ["agent", "cluster"])
-def test_packages_are_imported_from_this_installation_only(package: str) -> None:
+def test_strongroom_packages_are_not_shadowed_by_another_installation(package: str) -> None:
     file = importlib.import_module(f"strongroom.{package}").__file__
     assert file is not None
     assert Path(file).parents[2] == find_install_directory(metadata.distribution("strongroom"))
@@ -138,7 +138,9 @@ def test_packages_are_imported_from_this_installation_only(package: str) -> None
 
 
 def find_install_directory(distribution: metadata.Distribution) -> Path:
-    """Return the directory the packages lie in: the checkout where the install is editable."""
+    """Return the directory where `distribution` is installed; for an editable install, the
+    checkout.
+    """
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
     if origin.get("dir_info", {}).get("editable"):
         return Path(unquote(urlsplit(origin["url"]).path))

@@ -1,6 +1,6 @@
-"""Where tests lie: in a folder that a tier runs, and a unit test under the name of its module.
+"""Every test is in a folder that a test suite runs, and unit tests are named after their module.
 
-The tests of `cluster/store/view.py` are `tests/unit/store/test_view.py`, and for one aspect of it
+For example, `cluster/store/view.py` is tested in `tests/unit/store/test_view.py` and
 `tests/unit/store/test_view_<aspect>.py`. `tests/servers` mirrors the source in the same way.
 """
 
@@ -39,7 +39,7 @@ def test_unit_test_files_are_named_after_modules(root: Path) -> None:
     )
 
 
-def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
+def test_every_test_folder_is_run_by_some_test_suite(root: Path) -> None:
     tiers = "".join(
         (root / name).read_text()
         for name in ("pyproject.toml", "Makefile", ".ci/run", "tests/long.mk")
@@ -53,8 +53,8 @@ def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
     } == set()
 
 
-def test_tests_marked_long_are_in_folders_that_long_mk_runs(root: Path) -> None:
-    """`make test` skips tests marked `long`, so in any other folder they would never run."""
+def test_tests_marked_long_are_in_folders_that_the_long_test_suite_runs(root: Path) -> None:
+    """`make test` skips tests marked `long`, so they run only if `long.mk` lists their folder."""
     commands = re.findall(r"-m long (.*)", (root / "tests/long.mk").read_text())
     folders = [root / name for name in " ".join(commands).split()]
     assert [
@@ -66,7 +66,7 @@ def test_tests_marked_long_are_in_folders_that_long_mk_runs(root: Path) -> None:
 
 
 def find_imports(root, folders, module_pattern):
-    """List the imports of a matching module, also those in a script that is held in a string."""
+    """List the imports in `folders` that match `module_pattern`, even in scripts inside strings."""
     statement = re.compile(rf"^ *(?:from|import) {module_pattern}", re.MULTILINE)
     return [
         f"{path.relative_to(root)}: {line}"
@@ -78,12 +78,12 @@ def find_imports(root, folders, module_pattern):
 
 
 def test_nothing_imports_from_a_test_file_or_a_conftest(root: Path) -> None:
-    """Otherwise such a file cannot be moved or deleted without breaking others."""
+    """Moving or deleting a test file or conftest would break any module that imported it."""
     module = r"tests[\w.]*(?:\.| import )(?:test_\w+|conftest)"
     found = find_imports(root, ("bench", "tests", "tools"), module)
     assert found == [], "move what is shared into a module beside the tests"
 
 
-def test_tools_and_harness_import_nothing_from_the_folder_of_a_tier(root: Path) -> None:
+def test_tools_and_test_harness_import_nothing_from_test_suite_folders(root: Path) -> None:
     found = find_imports(root, ("tools", "tests/harness"), r"tests(?:\.| import )(?!harness)[\w.]+")
     assert found == [], "move what is shared into tests/harness"

@@ -25,7 +25,7 @@ def parse_names(requirements: list[str]) -> set[str]:
 
 
 @pytest.mark.parametrize("lock", [*LOCKS, FUZZ_LOCK, SITE_LOCK, PEERS_LOCK])
-def test_every_pin_has_a_hash_and_no_line_names_a_host(root: Path, lock: str) -> None:
+def test_lock_files_have_a_hash_for_every_dependency_and_contain_no_urls(root: Path, lock: str):
     text = (root / lock).read_text()
     assert [
         name for name, (_, rest) in parse_pins(text).items() if "--hash=sha256:" not in rest
@@ -47,7 +47,7 @@ def test_lock_files_pin_every_declared_dependency(root: Path) -> None:
     assert site & set(dev) == set(), "`make lab` and `make test` must not install the generator"
 
 
-def test_tests_run_on_the_versions_that_are_shipped(root: Path) -> None:
+def test_development_and_runtime_lock_files_pin_the_same_dependency_versions(root: Path) -> None:
     runtime, dev = (parse_pins((root / lock).read_text()) for lock in LOCKS)
     differing = {name for name, (version, _) in runtime.items() if dev[name][0] != version}
     assert differing == set()
@@ -56,7 +56,7 @@ def test_tests_run_on_the_versions_that_are_shipped(root: Path) -> None:
 
 
 def test_generated_code_runs_on_the_oldest_protobuf_that_is_allowed(root: Path) -> None:
-    """A runtime that is older than the compiler of the generated code refuses it at import."""
+    """Generated protobuf code fails to import if the runtime is older than its compiler."""
     project = tomllib.loads((root / "pyproject.toml").read_text())
     (requirement,) = (
         text for text in project["project"]["dependencies"] if text.startswith("protobuf")

@@ -81,7 +81,7 @@ def page(root: Path) -> str:
     return read_section(root / "docs/how-to", "alerts/README#metrics")
 
 
-def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:
+def test_metrics_documentation_lists_every_metric_with_its_type_and_labels(page: str) -> None:
     code = _list_exported_metrics()
     documented = {
         name: (metric.kind, metric.labels)
@@ -93,7 +93,7 @@ def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:
     assert set(_NAME.findall(page)) == set(code)
 
 
-def test_reference_has_every_reason_of_a_refusal(page: str) -> None:
+def test_metrics_documentation_lists_every_refusal_reason(page: str) -> None:
     table, _, _ = page.partition("| reason |")[2].partition("\n\n")
     named = {name for line in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", line)}
     assert named == {reason.value for reason in Refused}
@@ -110,7 +110,7 @@ def test_alert_rules_use_documented_metrics_labels_and_types(root: Path, page: s
     assert wrong == {}
 
 
-def test_each_state_of_a_manager_that_does_not_serve_has_an_alert(root: Path) -> None:
+def test_every_non_serving_manager_state_has_an_alert_rule(root: Path) -> None:
     """Even an uninitialised manager alerts, because a monitored manager is expected to serve."""
     named = {
         state
@@ -122,7 +122,7 @@ def test_each_state_of_a_manager_that_does_not_serve_has_an_alert(root: Path) ->
     assert named == set(State) - {State.SERVING}
 
 
-def test_ca_expiry_alert_has_same_threshold_as_doctor(root: Path) -> None:
+def test_ca_expiry_alert_has_the_same_threshold_as_the_doctor_command(root: Path) -> None:
     rule = _load_rules(root)["StrongroomAuthorityEnding"]
     (days,) = re.findall(r"< (\d+) \* 86400$", rule, re.MULTILINE)
     assert int(days) * DAY_S == AUTHORITY_SOON_S

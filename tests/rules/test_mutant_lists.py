@@ -11,14 +11,14 @@ def mutants() -> list[Mutant]:
     return targets.list_all_mutants()
 
 
-def test_every_harmless_mutant_exists_and_has_a_reason(mutants: list[Mutant]) -> None:
+def test_every_mutant_listed_as_harmless_exists_and_has_a_justification(mutants: list[Mutant]):
     harmless = targets.load_harmless()
     stale = harmless.keys() - {mutant.name for mutant in mutants}
     assert stale == set(), "correct or remove them in tests/search/mutants/harmless.toml"
     assert all(harmless.values())
 
 
-def test_mutant_targets_cover_seal_package_and_name_existing_tests() -> None:
+def test_mutation_test_config_covers_the_seal_package_and_lists_only_existing_tests() -> None:
     seal = {f"cluster/seal/{path.name}" for path in targets.ROOT.glob("cluster/seal/[a-z]*.py")}
     assert seal <= targets.TESTS.keys()
     patterns = " ".join(group for groups in targets.TESTS.values() for group in groups).split()
@@ -27,6 +27,6 @@ def test_mutant_targets_cover_seal_package_and_name_existing_tests() -> None:
     ] == []
 
 
-def test_every_listed_function_has_mutants(mutants: list[Mutant]) -> None:
+def test_every_function_listed_for_mutation_testing_has_mutants(mutants: list[Mutant]) -> None:
     for file, functions in targets.FUNCTIONS.items():
         assert {mutant.scope for mutant in mutants if mutant.file == file} == functions

@@ -25,7 +25,7 @@ CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
 
 @pytest.mark.usefixtures("git_clone")
 def test_wheel_and_sdist_contain_project_files_and_no_stray_key(root: Path, tmp_path: Path) -> None:
-    """The test builds without .gitignore, which releases and build contexts also lack."""
+    """Keys must be excluded even without .gitignore, which releases and Docker builds lack."""
     tree = tmp_path / "tree"
     ours = {path.as_posix() for path in known_files(root) if path.parts[0] in SHIPPED}
     ours = {name for name in ours if not name.startswith(CHECKOUT_ONLY)}
@@ -62,7 +62,9 @@ def test_shipped_manual_links_to_shipped_files_only(root: Path) -> None:
     )
 
 
-def test_build_context_has_every_package(root: Path, modules: Mapping[str, ast.Module]) -> None:
+def test_docker_build_context_includes_every_python_package(
+    root: Path, modules: Mapping[str, ast.Module]
+):
     needed = {f"!{Path(name).parent}/*.py" for name in modules}
     missing = needed - set((root / ".dockerignore").read_text().splitlines())
     assert missing == set(), "add these lines to .dockerignore"
@@ -84,7 +86,7 @@ def with_requirements(distribution: str) -> Iterator[str]:
             yield from with_requirements(requirement.name)
 
 
-def test_image_of_the_agent_has_all_that_it_imports(root: Path) -> None:
+def test_agent_container_image_includes_every_module_that_the_agent_imports(root: Path) -> None:
     script = (root / "lab/compose/install_pinned.sh").read_text()
     (installed,) = re.findall(r'^shared="(.*)"$', script, re.MULTILINE)
     shared = [root / "cluster" / name for name in re.findall(r"! -name (\w[\w.]*)", script)]

@@ -1,4 +1,4 @@
-"""The bugs that are planted to validate the fault search still apply to the current source."""
+"""The patches that plant bugs to validate the fault-injection tests still apply to the source."""
 
 import subprocess
 from pathlib import Path
@@ -12,8 +12,8 @@ from tests.search.faults.nemesis import FAULTS
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_planted_bug_still_applies_to_source(mutant: Mutant) -> None:
-    """If this fails, update the bug's edits, and run `make faults-mutants ARGS=NAME`."""
+def test_patch_for_each_planted_bug_still_applies_to_the_source(mutant: Mutant) -> None:
+    """If this fails, update the planted bug's patch, and run `make faults-mutants ARGS=NAME`."""
     assert find_stale_replacements(mutant.edits) == []
     for file in {file for file, _, _ in mutant.edits}:
         text = (ROOT / file).read_text()
@@ -24,12 +24,12 @@ def test_planted_bug_still_applies_to_source(mutant: Mutant) -> None:
         assert any(fault.startswith(kind) for fault in FAULTS), kind
 
 
-def test_recorded_results_name_only_existing_planted_bugs() -> None:
-    """docs/design/reliability.md says how new results are recorded."""
+def test_saved_fault_injection_results_refer_only_to_existing_planted_bugs() -> None:
+    """If this fails, record new results as docs/design/reliability.md describes."""
     assert set(load()) <= {mutant.name for mutant in MUTANTS}
 
 
-def test_planting_a_bug_changes_only_the_files_it_edits(tmp_path: Path) -> None:
+def test_planting_a_bug_changes_only_the_files_listed_in_its_patch(tmp_path: Path) -> None:
     mutant = MUTANTS[0]
     plant(None, ROOT, tmp_path / "control")
     plant(mutant, tmp_path / "control", tmp_path / "mutant")
@@ -44,7 +44,7 @@ def test_planting_a_bug_changes_only_the_files_it_edits(tmp_path: Path) -> None:
     assert differ == {file for file, _, _ in mutant.edits}
 
 
-def test_a_replacement_that_no_longer_applies_is_refused(tmp_path: Path) -> None:
+def test_planting_a_bug_fails_if_its_patch_no_longer_fits_the_source(tmp_path: Path) -> None:
     file = "strongroom/__init__.py"
     for replacements in (
         [(file, "no such text", "")],
@@ -57,8 +57,8 @@ def test_a_replacement_that_no_longer_applies_is_refused(tmp_path: Path) -> None
             plant_tree(replacements, tmp_path)
 
 
-def test_every_kind_of_process_loads_the_planted_bug(tmp_path: Path) -> None:
-    """Each process starts with an empty environment, outside the copied source tree."""
+def test_every_entry_point_of_a_patched_source_copy_runs_the_planted_bug(tmp_path: Path) -> None:
+    """The patched code must be loaded even with an empty environment and from another directory."""
     planted = 'raise SystemExit("planted")\ndef main('
     edits = tuple(
         (f"{package}/cli/main.py", "def main(", planted) for package in ("cluster", "agent")

@@ -1,4 +1,4 @@
-"""The bugs that are planted to validate the random searches still apply, and get imported."""
+"""Patches that plant bugs to validate the randomised tests still apply, and take effect."""
 
 import subprocess
 
@@ -16,12 +16,12 @@ PRINT_SOURCE = (
 
 
 @pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS | NODE_BUGS)
-def test_planted_bug_still_applies_to_source(name):
-    """If this fails, update the bug's edits, and run its search again with ARGS=NAME."""
+def test_patch_for_each_planted_bug_still_applies_to_the_source(name):
+    """If this fails, update the bug's patch, and rerun its randomised test with ARGS=NAME."""
     assert find_stale_replacements((BUGS | SIMULATED_BUGS | NODE_BUGS)[name].edits) == []
 
 
-def test_python_of_planted_tree_imports_the_edited_modules(tmp_path):
+def test_interpreter_of_a_patched_source_copy_imports_the_patched_modules(tmp_path):
     edits = [edit for bug in BUGS.values() for edit in bug.edits]
     python = plant_tree(edits, tmp_path)
     files = sorted({file for file, _, _ in edits})

@@ -1,4 +1,4 @@
-"""Any release of Python or of a dependency may change a private name, so the product needs none."""
+"""Strongroom must not depend on private names of Python or libraries, which may change any time."""
 
 import ast
 import inspect
@@ -51,7 +51,7 @@ def list_used(nodes):
 
 
 def list_ancestors(node, module, classes):
-    """Yield the product's ancestors of a class as syntax trees, and the others as classes."""
+    """Yield a class's ancestors: Strongroom's as AST nodes, and others as class objects."""
     imported = {name.rpartition(".")[2]: name for name in imported_modules(module)}
     for base in node.bases:
         first, dot, rest = ast.unparse(base).partition("[")[0].partition(".")
@@ -74,7 +74,7 @@ def list_members(foreign):
 
 
 def find_foreign_names(modules):
-    """Return each private name that a module uses or overrides and that is not the product's."""
+    """Return the private names of other packages that `modules` use or override."""
     nodes = {path: list(ast.walk(module)) for path, module in modules.items()}
     classes, found = {}, set()
     for path, module in modules.items():
@@ -96,7 +96,7 @@ def find_foreign_names(modules):
     return found
 
 
-def test_private_names_of_other_packages_have_a_fallback(root, modules):
+def test_every_use_of_another_packages_private_api_is_listed_as_having_a_fallback(root, modules):
     lab = {
         path.relative_to(root).as_posix(): ast.parse(path.read_text())
         for path in (root / "lab").rglob("*.py")

@@ -17,7 +17,7 @@ def svg(root):
 
 
 def list_last_screen(svg):
-    """Return each line that is visible without animations, and the second at which it appears."""
+    """Return each line of the SVG's still image, and the second at which it first appears."""
     starts = dict(re.findall(r"@keyframes (\w+) .* ([\d.]+)% \{ visibility: visible", svg))
     picture = ET.fromstring(svg)  # noqa: S314  # our own file
     return [
@@ -31,17 +31,17 @@ def parse_duration(svg):
     return float(seconds)
 
 
-def test_readme_shows_recording_after_make_lab_and_make_test(root):
+def test_readme_places_its_animation_below_the_quick_start_commands(root):
     opening = (root / "README.md").read_text().partition("\n## ")[0]
     assert re.search(rf"(?s)\nmake lab .*\nmake test .*<img src=.{RECORDING}. alt=.\w", opening)
 
 
-def test_recording_is_short_and_small(svg):
+def test_readme_animation_stays_within_its_duration_and_file_size_limits(svg):
     assert parse_duration(svg) <= 30
     assert len(svg.encode()) < 300_000
 
 
-def test_recording_needs_nothing_that_an_img_element_blocks(svg):
+def test_readme_animation_uses_no_scripts_or_external_resources(svg):
     assert re.findall(r"<script|<foreignObject|href=|url\(|@import", svg) == []
 
 
@@ -76,7 +76,7 @@ def test_recording_shows_a_rotation_before_and_after_the_leader_is_killed(svg):
     assert shown.count("strongroom-agent exec") == 1
 
 
-def test_recording_shows_no_path(svg):
+def test_readme_animation_shows_no_file_path(svg):
     assert "/" not in "".join(ET.fromstring(svg).itertext())  # noqa: S314  # our own file
 
 

@@ -1,8 +1,8 @@
-"""Values and keys are reached only where they must be: each place is listed with its reason.
+"""Only allowlisted modules may access secret values and keys, each for a stated reason.
 
-There are two steps. A module first takes a value or a key, as a `SecretBytes` (`MAY_TAKE`), and may
-then reveal its bytes (`MAY_REVEAL`). Both lists go by names in the source, so they stop a mistake,
-not a contributor who means harm. See docs/design/trusted-base.md.
+`MAY_TAKE` lists the modules that may obtain a `SecretBytes` wrapper, and `MAY_REVEAL` those that
+may unwrap it. The checks only match names in the source, so they catch mistakes but not malice. See
+docs/design/trusted-base.md.
 """
 
 import ast
@@ -227,7 +227,7 @@ MAY_TOUCH_THE_BUFFER = {"cluster/protocol/secret_bytes.py"}
 
 
 def reveals(module: ast.Module) -> bool:
-    """Return whether the module names `reveal` on anything, called or passed on, or by getattr."""
+    """Return whether `module` accesses an attribute called `reveal`, even through getattr."""
     return any(
         (isinstance(node, ast.Attribute) and node.attr == "reveal")
         or (isinstance(node, ast.Constant) and node.value == "reveal")
@@ -236,7 +236,7 @@ def reveals(module: ast.Module) -> bool:
 
 
 def list_imported(node: ast.ImportFrom) -> set[str]:
-    """Return the imported names, both alone and after their module's name."""
+    """Return each name that an import statement imports, both as `name` and as `module.name`."""
     owner = (node.module or "").rpartition(".")[2]
     return {name for alias in node.names for name in (alias.name, f"{owner}.{alias.name}")}
 
@@ -289,13 +289,13 @@ def test_every_form_of_key_or_value_access_is_detected(line: str) -> None:
     assert not takes(ast.parse("store.key_epoch, record.certificate, name.encode()"), names)
 
 
-def test_only_listed_modules_call_reveal(modules: Modules) -> None:
+def test_only_allowlisted_modules_call_reveal_to_unwrap_a_secret(modules: Modules) -> None:
     found = {path for path, module in modules.items() if reveals(module)}
     assert found - set(MAY_REVEAL) == set(), "a new way out for secrets: justify it in MAY_REVEAL"
     assert set(MAY_REVEAL) - found == set(), "no longer reveals: take it off the list"
 
 
-def test_only_secret_bytes_touches_its_buffer(modules: Modules) -> None:
+def test_only_the_secret_bytes_class_accesses_its_private_buffer(modules: Modules) -> None:
     strays = {
         path
         for path, module in modules.items()
@@ -305,7 +305,7 @@ def test_only_secret_bytes_touches_its_buffer(modules: Modules) -> None:
     assert strays == MAY_TOUCH_THE_BUFFER
 
 
-def test_indirect_use_of_reveal_is_detected() -> None:
+def test_indirect_use_of_the_reveal_method_is_detected() -> None:
     assert reveals(ast.parse("way_out = secret.reveal"))
     assert reveals(ast.parse("getattr(secret, 'reveal')()"))
     assert not reveals(ast.parse("secret.wipe()"))

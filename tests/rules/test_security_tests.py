@@ -1,4 +1,4 @@
-"""The tests that docs/design/security-tests.md names are there."""
+"""Every test that docs/design/security-tests.md cites exists."""
 
 import re
 from pathlib import Path

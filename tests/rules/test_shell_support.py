@@ -59,7 +59,7 @@ def test_bash_completes_commands_flags_and_choices(
 def test_zsh_completes_commands_flags_and_choices(
     root: Path, words: str, some: set[str], never: set[str]
 ) -> None:
-    """The script may offer words with another prefix, because zsh filters them itself."""
+    """zsh filters candidates by prefix itself, so the completion script may offer extra words."""
     file = root / "packaging" / "completion" / "_strongroom"
     found = run_completion("zsh", ZSH.format(file=file, words=words))
     assert some <= found
@@ -99,7 +99,7 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_completion_gets_names_from_program_and_never_executes_them(
+def test_shell_completion_never_executes_shell_code_embedded_in_a_suggested_name(
     root: Path, program: Path, shell: str
 ) -> None:
     program.write_text("#!/bin/sh\ncat >asked; printf '%s\\n' db 'd$(>ran)' 'd`>ran`' 'd;>ran'")
@@ -120,7 +120,7 @@ def test_context_flag_completes_context_names_and_no_commands(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_completion_gives_up_silently_on_a_program_that_hangs(
+def test_shell_completion_gives_up_silently_if_strongroom_hangs(
     root: Path, program: Path, shell: str
 ) -> None:
     program.write_text("#!/bin/sh\necho error >&2; sleep 5; echo db")
@@ -133,14 +133,18 @@ def test_completion_gives_up_silently_on_a_program_that_hangs(
     ("shell", "name"),
     [("bash", "strongroom.bash"), ("zsh", "_strongroom"), ("fish", "strongroom.fish")],
 )
-def test_the_command_prints_the_completion_of_a_shell(root: Path, shell: str, name: str) -> None:
+def test_completion_command_prints_the_packaged_completion_script_for_each_shell(
+    root: Path, shell: str, name: str
+):
     printed = subprocess.run(
         [sys.executable, "-m", "strongroom", "completion", shell], capture_output=True, check=True
     ).stdout
     assert printed == (root / "packaging" / "completion" / name).read_bytes()
 
 
-def test_wheel_contains_man_pages_completion_units_and_docs(root: Path, tmp_path: Path) -> None:
+def test_wheel_contains_man_pages_completion_scripts_systemd_units_and_docs(
+    root: Path, tmp_path: Path
+):
     wheel = next(WheelBuilder(str(root)).build(directory=str(tmp_path), versions=["standard"]))
     with zipfile.ZipFile(wheel) as archive:
         inside = {name.partition(".data/data/")[2] or name for name in archive.namelist()}

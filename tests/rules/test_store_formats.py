@@ -1,4 +1,4 @@
-"""Code names the field that it wants to store, instead of the number of a store format."""
+"""Code must ask whether a field can be stored, rather than compare store format numbers."""
 
 import ast
 import re
@@ -48,7 +48,7 @@ def list_format_numbers(module):
     ]
 
 
-def test_every_field_that_code_asks_about_belongs_to_a_store_format(modules):
+def test_every_field_passed_to_can_store_is_defined_in_a_store_format(modules):
     paths = {
         ast.literal_eval(argument)
         for module in modules.values()
@@ -59,7 +59,7 @@ def test_every_field_that_code_asks_about_belongs_to_a_store_format(modules):
     assert paths - FORMAT_OF.keys() == set()
 
 
-def test_store_format_numbers_are_used_only_in_the_listed_places(modules):
+def test_store_format_numbers_appear_only_in_allowlisted_code(modules):
     found = [
         f"{path}: {number}"
         for path, module in modules.items()
@@ -79,5 +79,5 @@ def test_store_format_numbers_are_used_only_in_the_listed_places(modules):
         "require_format(view, 3, 'a note')",
     ],
 )
-def test_search_for_format_numbers_finds_each_spelling(code):
+def test_scan_for_store_format_numbers_detects_each_way_of_writing_them(code):
     assert len(list_format_numbers(ast.parse(code))) == 1

@@ -69,7 +69,7 @@ def test_docker_socket_unit_and_drop_in_pass_systemd_verify(root: Path, tmp_path
 
 @systemd
 @pytest.mark.parametrize("name", UNITS)
-def test_unit_stays_within_its_systemd_exposure_score(
+def test_systemd_analyze_security_score_of_each_unit_stays_within_its_limit(
     root: Path, name: str, tmp_path: Path
 ) -> None:
     copy = install_unit(root, name, tmp_path)
@@ -98,8 +98,11 @@ def test_unit_disables_swap_and_core_dumps(root: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", UNITS)
-def test_daemon_outlasts_ordinary_programs_when_memory_runs_out(root: Path, name: str) -> None:
-    """By default, systemd stops a whole unit when the kernel kills one hook or check in it."""
+def test_oom_killer_prefers_ordinary_programs_to_strongroom_daemons(root: Path, name: str) -> None:
+    """A daemon must also survive if the OOM killer ends one of its hooks or health checks.
+
+    By default, systemd would then stop the whole unit.
+    """
     assert {"OOMScoreAdjust=-900", "OOMPolicy=continue"} <= set(read_unit(root, name).splitlines())
 
 
@@ -112,7 +115,7 @@ def test_systemd_never_stops_restarting_unit(root: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", UNITS)
-def test_exec_start_names_existing_command(root: Path, name: str) -> None:
+def test_execstart_line_of_each_unit_runs_an_existing_command(root: Path, name: str) -> None:
     (started,) = re.findall(
         r"^ExecStart=/opt/strongroom/bin/python -I /opt/strongroom/bin/(.*)$",
         read_unit(root, name),

@@ -1,4 +1,4 @@
-"""Every threat in threats.md names an existing mechanism and has a test that is marked with it."""
+"""Each threat in threats.md cites existing protective code, and has a test marked with its id."""
 
 import ast
 from pathlib import Path
@@ -32,7 +32,7 @@ def test_threats_are_in_order_of_number_within_each_section(root: Path) -> None:
         assert numbers == sorted(numbers)
 
 
-def test_every_threat_names_an_existing_mechanism(root: Path, threats: list[Row]) -> None:
+def test_every_documented_threat_cites_protective_code_that_exists(root: Path, threats: list[Row]):
     without = [row.threat_id for row in threats if not row.mechanisms]
     assert without == [], "name the file of the mechanism in backquotes"
     missing = [
@@ -44,7 +44,7 @@ def test_every_threat_names_an_existing_mechanism(root: Path, threats: list[Row]
     assert missing == []
 
 
-def test_documented_threats_match_threat_marks_of_tests(root: Path, threats: list[Row]) -> None:
+def test_documented_threat_ids_match_the_pytest_threat_markers(root: Path, threats: list[Row]):
     marked = find_threat_marks(root / "tests")
     ids = {row.threat_id for row in threats}
     assert ids - set(marked) == set(), "rows that no test is marked with"
@@ -63,13 +63,13 @@ def test_threat_row_is_parsed_into_id_and_mechanisms() -> None:
     )
 
 
-def test_missing_file_and_missing_symbol_are_detected(root: Path) -> None:
+def test_threat_model_check_detects_a_reference_to_a_missing_file_or_symbol(root: Path) -> None:
     assert Place("cluster/host/system.py", "Clock").exists(root)
     assert not Place("cluster/host/system.py", "NoSuchClock").exists(root)
     assert not Place("cluster/nowhere.py", None).exists(root)
 
 
-def test_marks_are_found_on_tests_modules_and_parameters() -> None:
+def test_threat_markers_are_collected_from_functions_modules_and_parametrized_cases() -> None:
     module = ast.parse(
         "pytestmark = pytest.mark.threat('T-01')\n"
         "@pytest.mark.threat('T-02')\ndef test_a(): ...\n"

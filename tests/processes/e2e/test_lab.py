@@ -103,7 +103,9 @@ def test_failing_step_shows_the_logs_and_fails_the_lab(place: LabSandbox) -> Non
 
 
 @pytest.mark.needs_root
-def test_lab_cleans_up_after_a_killed_lab_and_spares_other_processes(place: LabSandbox) -> None:
+def test_new_lab_cleans_up_after_a_killed_lab_but_leaves_unrelated_processes_running(
+    place: LabSandbox,
+):
     command = place.command("--once", *SHORT)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
         assert killed.stdout is not None
@@ -161,7 +163,9 @@ def join_lines(text: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: LabSandbox) -> None:
+def test_tour_demonstrates_service_isolation_but_warns_if_its_tmpfs_can_be_swapped(
+    place: LabSandbox,
+):
     command = place.command("--once", "--engine", "sqlite")
     done = run_to_completion([*without_noswap(place.root, has_swap=True), *command])
     printed = join_lines(done.stdout)
@@ -178,7 +182,10 @@ def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: LabSandbo
 
 @pytest.mark.needs_root
 def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: LabSandbox) -> None:
-    """Wrong guesses do not fail the tour, and the tutorial works in a second terminal."""
+    """Wrong quiz answers do not fail the tour.
+
+    While the tour's cluster runs, the commands of the lab's tutorial work in a second terminal.
+    """
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert fetch_page_status(seen) == 200
         printed = [follow_tutorial(place, command) for command, _output in list_tutorial_commands()]
@@ -216,7 +223,7 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
 
 
 @pytest.mark.needs_root
-def test_lab_ends_everything_when_its_terminal_is_closed(place: LabSandbox) -> None:
+def test_lab_stops_all_its_processes_when_its_terminal_is_closed(place: LabSandbox) -> None:
     terminal, inside = pty.openpty()
     with subprocess.Popen(
         place.command("--verbose"),
@@ -237,7 +244,7 @@ def test_lab_ends_everything_when_its_terminal_is_closed(place: LabSandbox) -> N
     assert place.find_leftovers() == []
 
 
-def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: LabSandbox) -> None:
+def test_lab_reports_which_process_occupies_its_port_before_deleting_any_file(place: LabSandbox):
     place.layout.runtime.mkdir()
     (place.layout.runtime / MARKER).touch()
     with socket.socket() as taken:
@@ -264,7 +271,7 @@ def test_second_lab_in_the_same_directory_is_refused(place: LabSandbox) -> None:
     assert "a lab is already running" in done.stderr
 
 
-def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(
+def test_lab_lists_its_scenarios_on_request_and_when_refusing_an_unknown_scenario(
     place: LabSandbox,
 ) -> None:
     listed = run_to_completion(place.command("--list"))
@@ -278,7 +285,7 @@ def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(
 
 
 def test_lab_started_by_make_suggests_make_commands(place: LabSandbox) -> None:
-    """For an unsolved task, the lab also explains the `Error 1` that make prints."""
+    """An unsolved exercise causes make to print `Error 1`, so the lab explains that message too."""
     done = run_to_completion(
         ["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")]
     )
@@ -347,7 +354,7 @@ def test_bundle_runs_the_lab_without_a_network(place: LabSandbox) -> None:
 
 @pytest.mark.parametrize("taken", ["state", "runtime"])
 def test_lab_refuses_a_directory_with_unrelated_files(place: LabSandbox, taken: str) -> None:
-    """The lab empties its directories, so it would delete those files."""
+    """The lab empties its working directories, which would destroy a user's files in them."""
     others = getattr(place.layout, taken) / "logs" / "others.log"
     others.parent.mkdir(parents=True)
     others.touch()
@@ -361,7 +368,9 @@ def test_lab_refuses_a_directory_with_unrelated_files(place: LabSandbox, taken: 
     ("claims", "code"),
     [((1, 1), ALL_SHOWN), ((1, 2), DIFFERS), ((None, 1), NOT_SHOWN), ((None, 2), DIFFERS), ((), 1)],
 )
-def test_exit_code_reflects_the_worst_check_result(claims: Sequence[int | None], code: int) -> None:
+def test_lab_exit_code_reflects_the_worst_result_among_its_checks(
+    claims: Sequence[int | None], code: int
+):
     out = io.StringIO()
     narrator = Narrator(out)
     for seen in claims:
@@ -374,7 +383,7 @@ def test_exit_code_reflects_the_worst_check_result(claims: Sequence[int | None],
 
 
 @pytest.mark.parametrize("before", [b"", b"x", b"xy", b"xyz"])
-def test_disk_search_finds_a_value_in_every_form(tmp_path: Path, before: bytes) -> None:
+def test_lab_disk_search_finds_a_secret_value_in_each_encoding(tmp_path: Path, before: bytes):
     value, other = b"s3cret/value+that~is?long", b"another-value-that-is-long"
     source, absent = tmp_path / "value", tmp_path / "absent"
     stored = tmp_path / "stored"

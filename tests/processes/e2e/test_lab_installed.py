@@ -1,4 +1,4 @@
-"""`strongroom lab` from the wheel: outside the checkout, without etcd, with and without root."""
+"""Test `strongroom lab` as installed from the wheel: without etcd, and with and without root."""
 
 import os
 import re
@@ -70,7 +70,7 @@ def test_tour_fits_the_screen_and_omits_the_quiz_of_skipped_steps(account: Accou
     assert account.find_leftovers() == []
 
 
-def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(account: Account) -> None:
+def test_non_root_user_can_solve_a_lab_exercise_and_run_a_program_as_a_service(account: Account):
     line = account.lab("class", "add", "alice").stdout
     (account.home / "student.key").write_text(line)
     script = f"""
@@ -123,7 +123,9 @@ def test_lab_reports_missing_prerequisites_before_creating_files(
         ("task locked-quorum", {STARTED_BY: "make"}, NOT_SHOWN),  # 0 would mean "solved"
     ],
 )
-def test_skipped_scenario_exits_with_0_under_make_except_in_ci(account, words, env, code) -> None:
+def test_lab_started_by_make_exits_with_0_for_a_skipped_scenario_except_in_ci(
+    account, words, env, code
+):
     assert account.lab(*words.split(), **env).returncode == code
 
 
@@ -134,8 +136,8 @@ def test_unprivileged_lab_suggests_sudo_for_skipped_checks(account: Account) -> 
     assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
 
 
-def test_installation_without_the_lab_points_to_the_lab_image(account: Account) -> None:
-    """The manager's container image is installed without the lab."""
+def test_lab_command_suggests_the_lab_container_image_if_the_lab_is_not_installed(account: Account):
+    """Users meet this case in the manager's container image, which does not include the lab."""
     (lab,) = account.programs.parent.glob("lib/*/site-packages/strongroom/lab")
     removed = lab.rename(lab.with_name("removed"))
     try:
@@ -168,7 +170,7 @@ def test_every_scenario_runs_on_sqlite(account: Account, name: str) -> None:
 @pytest.mark.long
 @both_accounts
 @pytest.mark.parametrize("name", [task.name for task in TASKS if len(task.managers) <= 1])
-def test_every_task_is_solved_on_sqlite(account: Account, name: str) -> None:
+def test_every_lab_exercise_can_be_solved_on_sqlite(account: Account, name: str) -> None:
     done = account.lab("task", name, typed=f"check\n{task_named(name).solution}")
     assert done.returncode == DONE, done.stdout + done.stderr
     assert done.stdout.count("Not solved yet") == 1

@@ -1,6 +1,7 @@
-"""Large services must not disconnect a node or crash its agent, even under `ulimit -d 200000`.
+"""Services with much secret data must not disconnect a node or crash its memory-limited agent.
 
-`SCALE=10` takes ten times as many services; docs/design/sizing.md has those results.
+The limit is `ulimit -d 200000`. With `SCALE=10`, the tests create ten times as many services;
+docs/design/sizing.md has those results.
 """
 
 import os
@@ -41,7 +42,7 @@ def await_error(cluster: RunningCluster, service: str) -> str:
     )
 
 
-def test_assignments_larger_than_a_message_arrive_also_after_a_restart(
+def test_secrets_exceeding_the_message_size_limit_are_delivered_before_and_after_a_restart(
     cluster: RunningCluster,
 ) -> None:
     (agent,) = cluster.agents
@@ -56,7 +57,7 @@ def test_assignments_larger_than_a_message_arrive_also_after_a_restart(
     assert not any(large.fetch_task_error(cluster, name) for name in names)
 
 
-def test_a_service_larger_than_its_mount_fails_alone_and_gets_no_value(
+def test_service_too_large_for_its_tmpfs_gets_no_secrets_and_does_not_affect_others(
     cluster: RunningCluster,
 ) -> None:
     (agent,) = cluster.agents
@@ -73,7 +74,9 @@ def test_a_service_larger_than_its_mount_fails_alone_and_gets_no_value(
     assert cluster.ok("GET", "/v1/secrets/heavy0-0/where")["receipts"] == []
 
 
-def test_services_beyond_the_budget_fail_until_space_is_freed(cluster: RunningCluster) -> None:
+def test_services_exceeding_the_nodes_memory_budget_fail_until_space_is_freed(
+    cluster: RunningCluster,
+):
     (agent,) = cluster.agents
     settings = agent.base / "agent.toml"
     settings.write_text(f"budget_bytes = {10 * SCALE * MIB}\n")

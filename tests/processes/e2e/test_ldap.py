@@ -79,7 +79,7 @@ def site(tmp_path_factory):
         yield LdapSite(rights.cluster, rights.shell, server, rights.restore).connect()
 
 
-def test_a_person_logs_in_and_works_in_their_team(site):
+def test_ldap_user_can_log_in_and_use_the_rights_of_their_team(site):
     bob = site.login("bob")
     bob.ok("secret", "create", "web-key", "--generate", "--label", "team=web")
     bob.refused(3, "secret", "create", "key", "--generate", "--label", "team=ops")
@@ -117,7 +117,7 @@ def test_team_commands_warn_of_a_group_that_matches_nobody(site):
 
 
 @pytest.mark.long
-def test_user_hidden_from_the_ldap_reader_keeps_access_until_removed(site):
+def test_user_whose_ldap_entry_is_unreadable_keeps_access_until_an_admin_removes_them(site):
     server = site.server
     unit = server.add_unit("interns")
     server.change(f"cn=web,{GROUPS}", "add", "member", server.add_person("intern", unit))
@@ -133,7 +133,7 @@ def test_user_hidden_from_the_ldap_reader_keeps_access_until_removed(site):
     server.restart()
 
 
-def test_a_dry_run_shows_who_would_lose_access(site):
+def test_dry_run_lists_the_ldap_users_who_would_lose_access(site):
     site.login("bob", "dry-run")
     before = site.admin.json("sign-on", "show")
     typed = read_page_commands("sign-on#openldap")[0].replace(
@@ -147,7 +147,7 @@ def test_a_dry_run_shows_who_would_lose_access(site):
     assert site.admin.json("sign-on", "show") == before
 
 
-def test_sign_on_set_refuses_missing_flags_and_mixed_ldap_and_oidc_flags(site):
+def test_configuring_sign_on_fails_if_flags_are_missing_or_mix_ldap_with_oidc(site):
     ldap = ("sign-on", "set", "--ldap", site.server.url)
     complete = (*ldap, "--preset", "ad", "--base", "dc=x", "--reader", "x")
     for words, output in (
@@ -224,7 +224,7 @@ def test_user_deleted_from_ldap_loses_access_and_their_event_stream(site):
 
 
 @pytest.mark.threat("T-136")
-def test_restore_suspends_ldap_sign_on_until_an_admin_admits_it(site):
+def test_backup_restore_suspends_ldap_sign_on_until_an_admin_reenables_it(site):
     before, words = site.login("carol", "before"), site.login_words("carol")
     site.admin.ok("backup", "create", "ldap.backup")
     printed = site.restore("ldap.backup")
@@ -239,7 +239,8 @@ def test_restore_suspends_ldap_sign_on_until_an_admin_admits_it(site):
 @pytest.mark.long
 @pytest.mark.threat("T-159")
 @pytest.mark.threat("T-161")
-def test_managers_share_the_login_limit_and_ldap_checks_survive_failover(tmp_path):
+def test_failed_ldap_logins_count_towards_one_limit_across_all_managers(tmp_path):
+    """The managers also keep checking users against LDAP after one manager is killed."""
     with running_slapd(tmp_path) as server, running_cluster(3, engine="etcd") as cluster:
         admin = CommandLine(cluster.base / "admin")
         admin.ok(

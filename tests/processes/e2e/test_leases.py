@@ -1,4 +1,7 @@
-"""Real nodes wipe leased files when they lose their manager, even if the agent was suspended."""
+"""A node that cannot reach a manager wipes secret files when their leases expire.
+
+This holds even if the node's agent was suspended at the time.
+"""
 
 import json
 import os
@@ -49,7 +52,7 @@ def list_mounted_files(agent: AgentProcess) -> set[str]:
 
 
 def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
-    """Start a client with the service's uid that requests `short` from the workload socket."""
+    """Start a client, under the service's uid, that asks the agent for the secret `short`."""
     directory = os.open(agent.run_dir / "workload" / "lab", os.O_PATH)
     try:
         return subprocess.Popen(
@@ -78,8 +81,9 @@ def has_lease_expired(agent: AgentProcess, lease_s: float) -> bool:
 def test_files_are_wiped_when_leases_expire_and_return_on_reconnect(
     cluster: RunningCluster, relay: Relay
 ) -> None:
-    """Both nodes lose the network. n1 keeps running; n2 is suspended until its lease has
-    expired."""
+    """Two nodes lose the network. One keeps running; the other is suspended until its lease
+    expires.
+    """
     for name in FILES:
         cluster.create_secret(name, name.encode())
     wipe = {"on_lease_loss": "wipe"}

@@ -63,7 +63,9 @@ def test_draining_a_node_moves_its_tasks_and_removes_its_files(cluster: RunningC
     assert _list_task_nodes(cluster, "drains") == {after}, "a task that may stay does not move"
 
 
-def test_only_nodes_that_match_a_constraint_have_the_files(cluster: RunningCluster) -> None:
+def test_only_nodes_matching_a_services_placement_constraint_get_its_secret_files(
+    cluster: RunningCluster,
+):
     cluster.create_secret("placed", b"value")
     cluster.create_service("zoned", 21_010, "placed", constraints=["node.labels.zone==b"])
     assert _list_nodes_with_file(cluster, "zoned", "placed") == {"n2"}
@@ -77,7 +79,7 @@ def test_only_nodes_that_match_a_constraint_have_the_files(cluster: RunningClust
     )
 
 
-def test_update_and_rollback_change_the_files_in_place(cluster: RunningCluster) -> None:
+def test_service_update_and_rollback_change_secret_files_in_place(cluster: RunningCluster) -> None:
     cluster.create_secret("first", b"1")
     cluster.create_secret("second", b"2")
     cluster.create_service("changing", 21_020, "first", constraints=["node.name==n1"])
@@ -93,7 +95,7 @@ def test_update_and_rollback_change_the_files_in_place(cluster: RunningCluster) 
     wait_until(lambda: not agent.mount("changing").exists(), "the mount is gone")
 
 
-def test_secret_rm_is_refused_while_a_current_or_previous_spec_uses_it(
+def test_secret_cannot_be_removed_while_a_current_or_previous_service_spec_uses_it(
     cluster: RunningCluster,
 ) -> None:
     for name in ("used", "other"):
@@ -120,7 +122,9 @@ def test_names_that_differ_in_case_only_are_refused(cluster: RunningCluster) -> 
     assert refused.body["code"] == "already_exists"
 
 
-def test_pinned_reference_keeps_its_version_through_rotations(cluster: RunningCluster) -> None:
+def test_service_pinned_to_a_secret_version_keeps_that_version_through_rotations(
+    cluster: RunningCluster,
+):
     cluster.create_secret("numbered", b"v1")
     pinned = [{"source": "numbered", "target": "pin", "version": 1}, {"source": "numbered"}]
     draft = {"name": "pins", "uid": 21_040, "gid": 21_040, "references": pinned}

@@ -30,7 +30,7 @@ kill $!
 """
 
 
-def test_lockout_warning_ends_once_the_program_restarts_on_change(user):
+def test_warning_about_revoking_a_password_in_use_ends_once_the_program_restarts_on_change(user):
     with run_redis("user web on >first-password +ping") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -48,7 +48,7 @@ def test_lockout_warning_ends_once_the_program_restarts_on_change(user):
     assert "locked out" not in (user.home / "remedied").read_text()
 
 
-def test_single_role_postgresql_hook_warns_that_logins_will_fail(user):
+def test_rotating_the_password_of_a_single_postgresql_role_warns_that_logins_will_fail(user):
     (user.home / "party.toml").write_text(
         f'type = "postgresql-one-role"\naddress = "{user.home}"\nuser = "admin"\n'
         'account = "web"\nsecret = "db"\n'

@@ -14,7 +14,9 @@ pytestmark = pytest.mark.needs_root
         pytest.param(HOOK_TYPES, 5, 5, id="long", marks=pytest.mark.long),
     ],
 )
-def test_no_login_fails_although_a_manager_is_killed(hook_types, by_hand, by_schedule):
+def test_no_database_login_fails_during_rotations_even_if_a_manager_is_killed(
+    hook_types, by_hand, by_schedule
+):
     with login_trial(["reading", "restarted"], hook_types) as trial:
         for _ in range(2):
             trial.cluster.add_agent()

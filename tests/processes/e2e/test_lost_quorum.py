@@ -14,9 +14,10 @@ RECOVER = ("store", "recover-quorum")
 
 @pytest.mark.threat("T-52")
 def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
-    """Recovery is refused while there is a quorum, while locked, and without consent.
+    """Recovery is refused if a quorum exists, the manager is locked, or the user does not confirm.
 
-    Afterwards the agent keeps its files, the old managers cannot serve, and a new manager can join.
+    After recovery, the agent keeps its files, the lost managers cannot serve, and a new manager can
+    join.
     """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         shell = CommandLine(cluster.base / "shell")
@@ -76,7 +77,7 @@ def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
 
 
 @pytest.mark.threat("T-136")
-def test_await_admission_blocks_access_whose_revocation_the_survivor_missed() -> None:
+def test_quorum_recovery_with_await_admission_flag_does_not_revive_revoked_access() -> None:
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
         first, second, survivor = cluster.managers
@@ -128,7 +129,9 @@ def test_await_admission_blocks_access_whose_revocation_the_survivor_missed() ->
 
 
 def _restart_and_unlock(old: ManagerProcess, unlock_key: str) -> str:
-    """Restart an excluded manager with its old data; return the last message of its unlock."""
+    """Restart a manager that quorum recovery removed; try to unlock it, and return the last
+    message.
+    """
     old.start()
     last = old.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]
     return str(last["error"]["message"]) if "error" in last else str(last)

@@ -19,7 +19,7 @@ from tests.processes.e2e.writer import Writer
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager and two agents; two managers join in the first test."""
+    """A cluster with one manager and two agents. This file's first test adds two more managers."""
     with running_cluster(managers=1, agents=2, engine="etcd") as running:
         yield running
 
@@ -56,8 +56,7 @@ def test_no_write_fails_or_is_lost_while_managers_join(cluster: RunningCluster) 
 
 
 def test_client_reads_its_own_write_from_every_manager(cluster: RunningCluster) -> None:
-    """The client sends its last revision, and a manager waits for that revision before it
-    responds."""
+    """A client sends the last store revision it saw; a manager catches up before responding."""
     first, second, third = cluster.managers
     for number in range(15):
         name = f"seen-{number}"

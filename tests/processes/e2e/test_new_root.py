@@ -27,7 +27,7 @@ def open_contexts(shell):
 
 
 def parse_suggested_commands(message, **placeholders):
-    """Return the words of each quoted command or flag, with the placeholders filled in."""
+    """Split each command or flag that `message` suggests into words; fill in placeholders."""
     return [
         [placeholders.get(word, word) for word in shlex.split(quoted.removeprefix("strongroom "))]
         for quoted in re.findall("`([^`]*)`", message)
@@ -73,7 +73,7 @@ def ada(site, tmp_path):
     return shell
 
 
-def test_expired_context_with_the_old_root_is_replaced_using_one_token(site, ada):
+def test_one_token_replaces_an_expired_cli_context_that_trusts_the_old_root_ca(site, ada):
     _, admin = site
     expired = open_contexts(ada).load("default")._replace(not_after=1.0)
     open_contexts(ada).save(expired)
@@ -85,7 +85,7 @@ def test_expired_context_with_the_old_root_is_replaced_using_one_token(site, ada
     assert open_contexts(ada).load("default") == expired
 
 
-def test_admin_with_sudo_gets_a_context_for_the_new_root_without_a_token(site, ada):
+def test_admin_with_sudo_regains_access_after_a_root_ca_rotation_without_a_token(site, ada):
     cluster, _ = site
     ada.env["SUDO_USER"] = "root"
     socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
@@ -96,7 +96,7 @@ def test_admin_with_sudo_gets_a_context_for_the_new_root_without_a_token(site, a
     ada.ok("secret", "ls")
 
 
-def test_context_with_the_old_root_gets_a_working_enrol_suggestion(site, ada):
+def test_operator_who_missed_a_root_ca_rotation_is_shown_a_working_enrol_command(site, ada):
     cluster, admin = site
     placeholders = {"HOST:7444": cluster.managers[0].join, "NEW_NAME": "new"}
     enrol, *_ = parse_suggested_commands(ada.run("secret", "ls").stderr, **placeholders)
@@ -104,7 +104,7 @@ def test_context_with_the_old_root_gets_a_working_enrol_suggestion(site, ada):
     ada.ok("secret", "ls", "--context", "new")
 
 
-def test_trust_token_reconnects_a_node_with_outdated_root_and_address(site):
+def test_trust_token_reconnects_a_node_whose_root_ca_and_manager_address_are_outdated(site):
     cluster, admin = site
     (node,) = cluster.agents
     data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{find_free_ports(1)[0]}",)
@@ -124,7 +124,7 @@ def test_trust_token_reconnects_a_node_with_outdated_root_and_address(site):
     assert (leaf.not_valid_after_utc - leaf.not_valid_before_utc - LEAF_BACKDATE).seconds == 20
 
 
-def test_ldap_user_gets_a_new_context_after_a_root_rotation(tmp_path):
+def test_ldap_user_gets_a_new_cli_context_after_a_root_ca_rotation(tmp_path):
     with empty_cluster() as cluster, running_slapd(tmp_path / "slapd") as server:
         cluster.initialise()
         admin, dan = open_admin_shell(cluster), CommandLine(tmp_path / "dan")

@@ -108,7 +108,9 @@ def load_identity(agent: AgentProcess):
     return DataDirectory(agent.data_dir).fetch_identity()
 
 
-def test_trust_token_readmits_nodes_to_a_backup_older_than_a_ca_rotation(site: Site) -> None:
+def test_nodes_rejoin_with_a_trust_token_after_restoring_a_backup_older_than_a_ca_rotation(
+    site: Site,
+):
     site.create_cluster("--service-ttl", "20s")
     running, stopped = site.cluster.agents
     backup, old_admin, old_manager = site.backup("before"), site.admin, site.manager
@@ -156,7 +158,7 @@ def test_trust_token_readmits_nodes_to_a_backup_older_than_a_ca_rotation(site: S
 
 
 @pytest.mark.long
-def test_expired_nodes_rejoin_a_ten_year_old_backup_at_a_new_address(site: Site) -> None:
+def test_expired_nodes_rejoin_after_a_ten_year_old_backup_is_restored_at_a_new_address(site: Site):
     """After ten years, the intermediate CAs have expired too, but the root CA has not."""
     later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     later["LD_PRELOAD"] = str(require_faketime())
@@ -185,7 +187,7 @@ def test_expired_nodes_rejoin_a_ten_year_old_backup_at_a_new_address(site: Site)
 
 @pytest.mark.long
 @pytest.mark.parametrize("step", [1, 2, 3])
-def test_nodes_are_admitted_to_a_backup_taken_during_a_ca_rotation(site: Site, step: int) -> None:
+def test_nodes_rejoin_after_restoring_a_backup_taken_during_a_ca_rotation(site: Site, step: int):
     site.create_cluster("--service-ttl", "20s")
     site.admin.ok("ca", "rotate", "control", "--detach")
     wait_until(lambda: site.find_ca_rotation("control")["step"] == step, "the step has begun")

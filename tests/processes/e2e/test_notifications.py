@@ -1,4 +1,4 @@
-"""Running programs get a rotated value, and `secret rotate` names those that lack it."""
+"""Running programs get a rotated value, and `secret rotate` lists the programs that did not."""
 
 import asyncio
 import json
@@ -23,7 +23,10 @@ SERVER = f"trap 'sleep 0.3; echo stopped; exit' TERM; echo $TOKEN; {IDLE}"
 
 
 class Application:
-    """A service with a secret of the same name in the file TOKEN. Its programs write to `log`."""
+    """A test service with one secret, mounted as the file TOKEN.
+
+    The secret has the service's name. The service's programs write to `log`.
+    """
 
     def __init__(self, cluster, stack, name, *flags):
         self.cluster, self.stack, self.name = cluster, stack, name
@@ -89,7 +92,7 @@ def test_pending_signal_for_a_starting_program_survives_an_agent_restart(create)
     assert app.rotate("four").stderr == ""
 
 
-def test_rotate_warns_until_a_starting_container_handles_its_signal(cluster, create):
+def test_rotate_warns_until_a_starting_container_can_handle_the_on_change_signal(cluster, create):
     app, plugin = create("boxed"), cluster.base / "plugin.sock"
     asyncio.run(call(plugin, "VolumeDriver.Create", Name="boxed", Opts={"signal": "USR1"}))
     path = asyncio.run(call(plugin, "VolumeDriver.Mount", Name="boxed", ID="4f"))["Mountpoint"]
@@ -109,7 +112,9 @@ def test_rotate_warns_until_a_starting_container_handles_its_signal(cluster, cre
     wait_until(lambda: app.log() == ["started", "two", "three"], "the next one has arrived")
 
 
-def test_a_starting_agent_renews_no_certificate_that_would_restart_a_container(cluster, create):
+def test_agent_skips_certificate_renewal_at_startup_if_it_would_restart_a_container(
+    cluster, create
+):
     app, other = create("steady", "--certificate"), create("volumeless", "--certificate")
     app.agent.kill()
     app.agent.argv = [*app.agent.argv, "--engine-socket", str(cluster.base / "no-engine.sock")]
@@ -128,7 +133,9 @@ def test_a_starting_agent_renews_no_certificate_that_would_restart_a_container(c
 
 
 @pytest.mark.parametrize(("way", "how"), [("signal", "USR1"), ("command", "/bin/false")])
-def test_failed_notification_warning_clears_when_the_program_is_replaced(create, way, how):
+def test_warning_that_a_program_could_not_be_notified_clears_when_a_new_program_starts(
+    create, way, how
+):
     app = create(way, f"--on-change-{way}", how)
     old = app.start("echo old; exec sleep 600")
     assert "a notification is outstanding" in app.rotate("two").stderr
@@ -139,7 +146,7 @@ def test_failed_notification_warning_clears_when_the_program_is_replaced(create,
     assert new.running
 
 
-def test_rotation_names_a_program_with_the_old_value_in_its_environment(create):
+def test_rotation_reports_a_program_that_still_has_the_old_value_in_its_environment(create):
     app = create("fixed")
     program = app.start(SERVER, "--secrets-as-env")
     named = f"still in the environment of sh (process {program.pid})"
@@ -150,7 +157,7 @@ def test_rotation_names_a_program_with_the_old_value_in_its_environment(create):
     wait_until(lambda: not app.error(), "the warning has gone")
 
 
-def test_wrapped_program_restarts_without_overlap_and_only_for_a_new_value(create):
+def test_exec_restarts_its_program_only_for_a_new_value_and_never_runs_two_copies(create):
     app = create("wrapped", "--certificate", "--logs")
     program = app.start(f"sh -c {shlex.quote(SERVER)}; true", *RESTART)
     certificate = app.agent.read("wrapped", "tls.crt")
@@ -168,7 +175,7 @@ def test_wrapped_program_restarts_without_overlap_and_only_for_a_new_value(creat
     assert program.stop() == 128 + signal.SIGTERM
 
 
-def test_exec_warns_only_if_renewals_will_restart_the_program(create):
+def test_exec_warns_about_certificate_renewals_only_if_they_will_restart_the_program(create):
     app = create("renewed", "--certificate")
 
     def is_warned(*flags):
@@ -185,7 +192,7 @@ def test_exec_warns_only_if_renewals_will_restart_the_program(create):
     assert not is_warned("--restart-on-change")
 
 
-def test_value_that_crashes_the_program_is_rolled_back_and_it_restarts(create):
+def test_program_crashed_by_a_new_secret_value_restarts_after_the_value_is_rolled_back(create):
     app = create("fragile")
     script = f"TOKEN=$(cat /run/secrets/TOKEN); [ $TOKEN = bad ] && sleep 3 && exit 3; {SERVER}"
     program = app.start(script, "--restart-on-change")
@@ -220,7 +227,7 @@ def test_rollout_stays_paused_until_a_program_runs_without_crashing(create):
     wait_until(lambda: app.cluster.ok("GET", rollout)["state"] == "finished", "it has run")
 
 
-def test_rotate_waits_for_a_successful_restart_with_or_without_a_canary(create):
+def test_rotate_waits_until_the_program_has_restarted_with_or_without_a_canary_rollout(create):
     app = create("sound")
     app.start(SERVER, *RESTART)
     done = app.rotate("two")
@@ -235,7 +242,7 @@ def test_rotate_waits_for_a_successful_restart_with_or_without_a_canary(create):
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
-def test_rotate_reports_both_a_pending_restart_and_a_stale_environment(create):
+def test_rotate_reports_both_a_pending_program_restart_and_outdated_environment_variables(create):
     app = create("mixed", "--update-patience", "1s")
     stale = app.start(SERVER, "--secrets-as-env")
     app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)
@@ -245,7 +252,7 @@ def test_rotate_reports_both_a_pending_restart_and_a_stale_environment(create):
     assert app.error().startswith("the old value is still")
 
 
-def test_exec_says_that_no_manager_was_reached():
+def test_waiting_exec_explains_that_the_agent_has_not_reached_any_manager():
     with running_cluster(agents=1) as cluster:
         shell, (agent,) = open_admin_shell(cluster), cluster.agents
         agent.kill()
@@ -261,7 +268,7 @@ def test_exec_says_that_no_manager_was_reached():
         assert "check the name" not in waiting.text()
 
 
-def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(create):
+def test_health_check_during_a_restart_applies_to_the_new_process_not_the_old(create):
     app = create("judged")
     app.start(SERVER.replace("sleep 0.3", "[ $TOKEN = one ] && sleep 2"), *RESTART)
     check = json.dumps(["/bin/sh", "-c", f"[ $(tail -n 1 {app.directory}/log) != bad ]"])
@@ -273,7 +280,7 @@ def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(cr
     assert app.log() == ["one", "stopped", "bad", "stopped", "one"]
 
 
-def test_rotations_during_a_stop_cause_one_restart_and_sigterm_cancels_it(create):
+def test_rotations_while_a_program_is_stopping_cause_one_restart_which_sigterm_cancels(create):
     app = create("busy", "--update-patience", "1s")
     stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
     program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)

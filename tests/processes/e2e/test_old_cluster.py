@@ -1,7 +1,9 @@
 """Test reports, the web UI, backups and audit trimming on a cluster with a long history.
 
-The commands and the UI run in this process, so that the small variant can lower their response size
-limit. All delivery receipts belong to one node. Half are for one secret, and a tenth are for
+The commands and the UI run in this process, so that a test with less data can lower their response
+size limit.
+
+The history's delivery receipts all belong to one node. Half are for one secret, and a tenth are for
 removed secrets.
 """
 
@@ -86,7 +88,7 @@ PAGES: Final = {
 }
 
 
-def test_every_command_that_reads_history_is_covered_by_this_file() -> None:
+def test_every_command_that_reads_history_is_tested_on_a_cluster_with_a_long_history() -> None:
     commands = {
         command.prog.removeprefix("strongroom ")
         for parser, summary in operator_parsers()
@@ -136,7 +138,7 @@ class OldCluster:
 
 
 def generate_receipts(cluster: RunningCluster, count: int) -> Iterator[ReceiptRecord]:
-    """Yield receipts of the last 80 days. The oldest is of a version that is still in use."""
+    """Yield delivery receipts spanning 80 days. The oldest is for a secret version still in use."""
     node = cluster.node("n1")["id"], "n1"
     ids = {secret["name"]: secret["id"] for secret in cluster.ok("GET", "/v1/secrets")["secrets"]}
     first_s, step_s = time.time() - 80 * 86_400, 79 * 86_400 / count
@@ -257,7 +259,7 @@ def test_reports_on_a_long_history_stay_within_the_response_limit(
 
 @pytest.mark.long
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_commands_work_with_100_000_receipts_and_audit_records(
+def test_commands_work_with_100_000_delivery_receipts_and_audit_records(
     engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")  # a disk would take minutes to sync them

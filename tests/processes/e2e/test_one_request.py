@@ -97,10 +97,13 @@ def test_request_id_of_a_command_appears_in_the_audit_and_the_agent_log(
         assert line["failed"] == []
 
 
-def test_generated_rotation_keeps_one_request_id_through_all_steps(
+def test_rotation_to_a_generated_value_keeps_one_request_id_through_all_steps(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """A background task makes the new version primary later, in a separate transaction."""
+    """The request id must also reach the background job that later makes the new version primary.
+
+    That job uses a separate transaction.
+    """
     manager, agent = cluster.managers[0], cluster.agents[0]
     cluster.create_secret("made", b"first")
     cluster.create_service("mill", UID + 1, "made", constraints=[f"node.name=={agent.name}"])
@@ -113,7 +116,7 @@ def test_generated_rotation_keeps_one_request_id_through_all_steps(
     assert line["failed"] == []
 
 
-def test_node_in_a_staged_rollout_logs_the_request_id_only_at_its_turn(
+def test_node_logs_the_request_id_only_when_the_staged_rollout_reaches_that_node(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
     cluster.create_secret("held", b"first")

@@ -32,7 +32,9 @@ for module, name in (os, "memfd_create"), (os, "pidfd_open"), (signal, "pidfd_se
 
 
 def write_programs(directory, python=sys.executable, prelude=""):
-    """Write both commands for an interpreter, which runs `prelude` first."""
+    """Write `strongroom` and `strongroom-agent` launchers that use `python` and run `prelude`
+    first.
+    """
     directory.mkdir()
     for name, package in MAINS.items():
         (directory / name).write_text(
@@ -95,7 +97,7 @@ def run_without_memfd(*argv, stdin=""):
     )  # fmt: skip
 
 
-def test_kernel_without_memfd_is_refused_before_a_token_is_spent(tmp_path, monkeypatch):
+def test_join_fails_on_a_kernel_without_memfd_before_using_up_the_token(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     with running_cluster() as cluster:
         address = cluster.managers[0].join
@@ -157,7 +159,7 @@ def on_macos(tmp_path_factory):
         "strongroom-agent get db",
     ],
 )
-def test_command_on_macos_points_to_the_lab_image(on_macos, command):
+def test_command_run_on_macos_suggests_the_lab_container_image(on_macos, command):
     done = on_macos(command)
     assert done.code == 1
     assert done.stdout == ""

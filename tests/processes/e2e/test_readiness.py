@@ -175,7 +175,7 @@ def test_manager_without_a_quorum_is_not_ready_and_says_why() -> None:
         )
 
 
-def test_another_manager_takes_over_placement_when_the_holders_etcd_hangs() -> None:
+def test_another_manager_takes_over_task_placement_when_the_elected_managers_etcd_hangs() -> None:
     with empty_cluster("etcd") as cluster:
         monitoring = start_three_managers(cluster)
         cluster.add_agent()
@@ -205,7 +205,7 @@ def test_another_manager_takes_over_placement_when_the_holders_etcd_hangs() -> N
 
 
 def find_duty_holder(monitoring: dict[str, MonitoringClient]) -> str | None:
-    """Return the name of the manager that runs the cluster's background duties, if any."""
+    """Return the name of the manager that runs the cluster's background jobs, if any."""
     found = [
         name
         for name, probe in monitoring.items()

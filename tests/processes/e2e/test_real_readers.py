@@ -47,7 +47,7 @@ def test_real_parser_reads_each_escaped_value_back_unchanged(escape, read, seed,
     assert {name: value for name, value in found.items() if name.startswith("V")} == expected
 
 
-def test_import_reads_each_accepted_line_as_compose_does(seed, directory) -> None:
+def test_secret_import_parses_accepted_env_lines_the_same_way_as_docker_compose(seed, directory):
     draw = random.Random(seed)
     pieces = [
         *"$$\\\\'\" #{}:-+?=\tnx0ä", "$A", "${A}", "${EMPTY}", "$A_", "${A:-d}", "${EMPTY:-d e}",

@@ -42,7 +42,9 @@ def copy_on_change(file):
     return "--on-change-command", json.dumps(["/bin/cp", "-f", "/run/secrets/db", str(file)])
 
 
-def test_status_advice_undoes_an_update_that_broke_the_on_change_command(shell, reloaded):
+def test_command_suggested_by_status_undoes_an_update_that_broke_the_on_change_command(
+    shell, reloaded
+):
     shell.ok("secret", "create", "key", stdin=b"key")
     shell.ok("service", "create", "web", "--secret", "db", "--uid=22001", *copy_on_change(reloaded))
     broken = copy_on_change(reloaded / "missing")
@@ -52,7 +54,7 @@ def test_status_advice_undoes_an_update_that_broke_the_on_change_command(shell, 
     shell.ok("service", "rm", "web")
 
 
-def test_status_advice_moves_a_service_into_the_allowed_uid_range(shell, reloaded):
+def test_command_suggested_by_status_moves_a_service_into_the_allowed_uid_range(shell, reloaded):
     shell.ok(
         "service", "create", "shop", "--secret", "db", "--uid=21090", *copy_on_change(reloaded)
     )
@@ -63,7 +65,7 @@ def test_status_advice_moves_a_service_into_the_allowed_uid_range(shell, reloade
     assert reloaded.stat().st_uid in range(22_000, 23_000)
 
 
-def test_status_advice_undoes_an_update_that_overfilled_the_tmpfs(cluster, shell):
+def test_command_suggested_by_status_undoes_an_update_that_overfilled_the_tmpfs(cluster, shell):
     names = [f"large-{number}" for number in range(5)]  # together over half of the tmpfs
     for name in names:
         shell.ok("secret", "create", name, stdin=bytes(450_000))
@@ -74,7 +76,7 @@ def test_status_advice_undoes_an_update_that_overfilled_the_tmpfs(cluster, shell
     assert cluster.agents[0].read("big", names[0]) == b"x" * 450_000
 
 
-def test_status_advice_lets_a_second_manager_join_a_sqlite_cluster():
+def test_command_suggested_by_status_lets_a_second_manager_join_a_sqlite_cluster():
     with empty_cluster("etcd") as cluster:  # its managers know where etcd is
         cluster.initialise(engine="sqlite")
         advice = Advice(open_admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])
@@ -83,7 +85,7 @@ def test_status_advice_lets_a_second_manager_join_a_sqlite_cluster():
 
 
 def fill_engine(manager, mebibytes):
-    """Overwrite a key outside the store's data, so that etcd's history takes the space."""
+    """Fill etcd by repeatedly overwriting an unrelated key, whose old values etcd keeps."""
 
     async def overwrite(socket):
         channel = EtcdChannel(socket)
@@ -97,7 +99,7 @@ def fill_engine(manager, mebibytes):
     asyncio.run(overwrite(next((manager.base / "run").rglob("*.sock:0"))))
 
 
-def test_status_advice_frees_space_in_a_full_etcd():
+def test_command_suggested_by_status_frees_space_in_a_full_etcd():
     with running_cluster(engine="etcd") as cluster:
         shell, (manager,) = open_admin_shell(cluster), cluster.managers
         fill_engine(manager, 800)

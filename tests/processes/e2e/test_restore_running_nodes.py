@@ -21,7 +21,7 @@ def list_lost_secrets(admin: ReleaseShell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
 
 
-def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> None:
+def test_node_keeps_values_newer_than_a_restored_backup_until_stored_again_or_discarded() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -98,7 +98,7 @@ def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> N
         assert list_lost_secrets(admin) == {}
 
 
-def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
+def test_restore_does_not_refill_a_wiped_file_with_an_older_value_until_an_admin_agrees() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -145,7 +145,7 @@ def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
 
 
 def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> None:
-    """A trial restore beside the running cluster must refuse to revoke the role."""
+    """A backup restored as a trial must not revoke a database role of the still running cluster."""
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
         write_hook_config(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))

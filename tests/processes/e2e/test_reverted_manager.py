@@ -18,7 +18,7 @@ def site(request):
         yield RevertScenario(cluster, open_admin_shell(cluster))
 
 
-def test_revert_keeps_a_connected_nodes_files_and_the_operators_access(site):
+def test_reverting_a_manager_to_a_disk_snapshot_preserves_node_files_and_operator_access(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     for number in range(30):
@@ -34,7 +34,7 @@ def test_revert_keeps_a_connected_nodes_files_and_the_operators_access(site):
 @pytest.mark.parametrize(
     "site", [(1, "sqlite"), pytest.param((3, "etcd"), marks=pytest.mark.long)], indirect=True
 )
-def test_offline_node_keeps_its_files_when_a_revert_reuses_a_version_number(site):
+def test_offline_node_keeps_its_files_when_a_reverted_manager_reuses_a_version_number(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -49,7 +49,7 @@ def test_offline_node_keeps_its_files_when_a_revert_reuses_a_version_number(site
     site.store_lost_secrets()
 
 
-def test_node_whose_certificate_is_newer_than_the_snapshot_keeps_its_files(site):
+def test_node_keeps_its_files_when_the_manager_is_reverted_to_before_the_nodes_certificate(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -66,7 +66,7 @@ def test_node_whose_certificate_is_newer_than_the_snapshot_keeps_its_files(site)
     site.store_lost_secrets()
 
 
-def test_node_newer_than_the_snapshot_warns_that_rejoining_deletes_its_files(site):
+def test_node_unknown_to_a_reverted_manager_warns_that_rejoining_deletes_its_files(site):
     snapshot = Snapshot(site.cluster)
     late = site.cluster.add_agent()
     site.type("secret create key -", b"only copy")

@@ -16,7 +16,7 @@ until [ -e {allowed}/$value ]; do sleep 0.1; done
 
 
 def _count_takeovers(manager: ManagerProcess) -> int:
-    """Return how often the manager has logged that it took over the background duties."""
+    """Return how often the manager has logged that it took over the cluster's background jobs."""
     return manager.text().count("duty.taken")
 
 
@@ -65,7 +65,10 @@ def _wait_for_next_step(cluster: RunningCluster, rollout: str, step: int) -> dic
 
 
 def _wait_for_new_holder(cluster: RunningCluster, counts: dict[str, int]) -> ManagerProcess:
-    """Wait until a manager takes over the background duties; update `counts` and return it."""
+    """Wait until a manager takes over the background jobs, and return that manager.
+
+    `counts` has the number of takeovers by each manager so far, and is updated.
+    """
 
     def find_new_holder() -> ManagerProcess | None:
         for manager in cluster.managers:

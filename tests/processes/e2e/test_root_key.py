@@ -18,7 +18,7 @@ def load_root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
 
 @pytest.mark.threat("T-98")
 def test_secrets_are_delivered_during_a_root_key_rotation() -> None:
-    """The old key stays until the offline manager has the new key."""
+    """The old root key is kept until a manager that was offline has received the new root key."""
     with empty_cluster("etcd") as cluster:
         cluster.initialise(3)
         agent = cluster.add_agent()

@@ -39,7 +39,7 @@ def run_with_bind_mount(path, *flags):
     return run_reader("unshare", "--mount", *flags, "sh", "-c", script, "/mnt")
 
 
-def test_returning_node_keeps_files_that_running_programs_still_use():
+def test_reconnected_node_keeps_secret_files_that_running_programs_still_use():
     with running_cluster() as cluster, ExitStack() as programs:
 
         def list_mounted_services(agent):

@@ -136,7 +136,7 @@ def _find_hook_parent(cluster: RunningCluster) -> ManagerProcess | None:
 
 
 @pytest.mark.threat("T-37")
-def test_credential_is_in_no_argument_and_no_environment_while_a_hook_runs() -> None:
+def test_rotation_hook_gets_no_credential_in_its_arguments_or_environment() -> None:
     with run_cluster_with_hook("sqlite", 1) as (cluster, party):
         party.hold("confirm")
         operation = cluster.ok("POST", "/v1/secrets/api-key/rotation", {})["operation"]

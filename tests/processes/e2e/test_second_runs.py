@@ -1,4 +1,4 @@
-"""Run commands twice on real processes, if the simulated cluster cannot serve them."""
+"""Test the effect of running a command twice, for commands that need a real cluster."""
 
 from contextlib import ExitStack
 
@@ -15,7 +15,7 @@ SCENES = [
 
 
 @pytest.mark.parametrize("scene", SCENES)
-def test_repeated_command_behaves_as_the_repetition_table_declares(scene):
+def test_running_a_command_twice_has_the_effect_declared_for_that_command(scene):
     with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is
         cluster.initialise(engine="sqlite")
         faults = run_scene(ObservedCluster(cluster, stack), ON_PROCESSES[scene])

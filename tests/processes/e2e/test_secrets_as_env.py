@@ -27,7 +27,7 @@ def run_dev_script(home, rights, script):
 
 @pytest.mark.parametrize("rights", MODES)
 def test_program_gets_imported_variables_and_ends_when_its_service_is_removed(tmp_path, rights):
-    """The script's `cat` ends only when the program's child process has ended too."""
+    """Removing the service must end the program's child processes too."""
     script = """
 import A=first
 run printenv A HOME
@@ -41,8 +41,10 @@ import A=second b=new
 
 
 @pytest.mark.needs_root
-def test_exec_in_a_private_namespace_ends_its_program_only_on_a_remount(tmp_path):
-    """A systemd unit with `PrivateTmp=` or `ProtectSystem=` has its own mount namespace."""
+def test_exec_in_a_private_mount_namespace_stops_its_program_only_if_secrets_are_remounted(
+    tmp_path,
+):
+    """Under systemd, `PrivateTmp=` or `ProtectSystem=` puts `exec` in a private mount namespace."""
     script = """
 mount --make-rshared /
 in_unit() { unshare --mount --propagation slave strongroom-agent exec --service shop "$@"; }
@@ -69,7 +71,9 @@ run printenv A B C
 @pytest.mark.long
 @pytest.mark.threat("T-187")
 @pytest.mark.parametrize("rights", MODES[:2])
-def test_expired_lease_ends_a_program_that_started_before_it_was_set(tmp_path, rights):
+def test_lease_expiry_stops_a_program_even_if_it_started_before_the_lease_was_configured(
+    tmp_path, rights
+):
     script = """
 import A=first
 { run -- sh -c 'echo $A; sleep 600' || echo $?; } | {
@@ -90,7 +94,8 @@ run printenv A
 
 
 @pytest.mark.needs_root
-def test_import_pins_a_new_service_to_this_node_and_reports_failed_rotation(tmp_path):
+def test_secret_import_restricts_a_new_service_to_the_local_node(tmp_path):
+    """A later import exits with an error if its new value fails the health check."""
     script = """
 hostname dev-node
 import A=good

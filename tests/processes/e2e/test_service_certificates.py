@@ -164,7 +164,7 @@ def test_restarted_agent_generates_a_new_service_key(cluster: RunningCluster) ->
 def test_spiffe_socket_serves_renewed_certificates_only_to_its_service(
     cluster: RunningCluster,
 ) -> None:
-    """The client is the unmodified library from PyPI."""
+    """The test connects with the unmodified SPIFFE client library from PyPI."""
     agent = cluster.agents[0]
     path = agent.run_dir / "workload" / "red" / "spiffe.sock"
     argv = [agent.argv[0], "spiffe", "--service", "red", "--run-dir", str(agent.run_dir)]
@@ -211,7 +211,7 @@ def try_spiffe_socket(agent: AgentProcess, service: str, uid: int, path: Path) -
     return first.stdout.strip(), second.stdout.strip()
 
 
-def test_key_file_is_removed_with_the_certificate_option_or_the_service(
+def test_tls_key_file_is_deleted_when_a_service_is_removed_or_its_certificate_is_disabled(
     cluster: RunningCluster,
 ) -> None:
     agent = cluster.agents[0]

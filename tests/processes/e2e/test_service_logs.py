@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/troubleshoot.md#logs against a real manager, agent and program."""
+"""Run the commands of docs/how-to/troubleshoot.md#logs with a real manager, agent and program."""
 
 import json
 from collections.abc import Iterator

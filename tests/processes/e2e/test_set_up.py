@@ -34,14 +34,14 @@ def checkout(tmp_path):
 
 
 def list_work(checkout, scope, python=""):
-    """Run the script; return the environments that it made and the locks that it installed."""
+    """Run `setup_venv.sh`; return the venvs it created and the lock files it installed."""
     (checkout / "calls").write_text("")
     done = set_up(checkout, scope, python and checkout / python)
     assert done.returncode == 0, done.stderr
     return re.findall(r"venv by \w+|\S+\.lock", (checkout / "calls").read_text())
 
 
-def test_setup_installs_each_scope_once_and_scope_all_includes_lab(checkout):
+def test_venv_setup_skips_dependency_sets_that_are_already_installed(checkout):
     assert list_work(checkout, "lab", "first") == ["venv by first", ".venv/lab.lock"]
     assert list_work(checkout, "lab", "first") == []
     assert list_work(checkout, "all", "first") == ["requirements-dev.lock"]
@@ -58,13 +58,13 @@ def test_lab_gets_the_runtime_dependencies_and_no_developer_tool(checkout):
     assert lab.isdisjoint({"mypy", "pytest", "ruff", "grpcio-tools"})
 
 
-def test_environment_keeps_its_python_until_another_is_named(checkout):
+def test_venv_keeps_its_python_interpreter_until_a_different_one_is_requested(checkout):
     list_work(checkout, "all", "first")
     assert list_work(checkout, "all") == []
     assert list_work(checkout, "all", "second") == ["venv by second", "requirements-dev.lock"]
 
 
-def test_lock_is_installed_again_after_another_tool_replaced_a_package(checkout):
+def test_locked_dependencies_are_reinstalled_after_another_tool_replaced_a_package(checkout):
     package = checkout / ".venv/lib/python3.11/site-packages/h11-0.16.dist-info"
     package.mkdir(parents=True)
     list_work(checkout, "all", "first")

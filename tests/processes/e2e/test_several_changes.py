@@ -52,7 +52,7 @@ def test_a_refused_command_changes_nothing(site, command):
     assert list_audited_changes(cluster) == before
 
 
-def test_new_overlap_is_validated_against_the_new_rotation_period(site):
+def test_secret_update_validates_a_new_version_overlap_against_the_new_rotation_period(site):
     _, ada = site
     ada.ok("secret", "create", "both", "--generate", "hex", "--rotate-every", "2h")
     for hours, period in (
@@ -64,7 +64,7 @@ def test_new_overlap_is_validated_against_the_new_rotation_period(site):
         assert ada.json("secret", "inspect", "both")["overlap_s"] == hours * 3600
 
 
-def test_node_update_names_exactly_the_tasks_that_it_ends(site):
+def test_node_update_lists_exactly_the_service_tasks_that_it_removes(site):
     cluster, ada = site
     (agent,) = cluster.agents
     update = ("node", "update", agent.name)

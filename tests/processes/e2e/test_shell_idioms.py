@@ -1,8 +1,8 @@
-"""Shell idioms give the same result with and without `exec`, except where the manual says so.
+"""Shell idioms work the same with and without `strongroom-agent exec`, except as documented.
 
-Each script prints the bytes, the exit codes, and what the caller has afterwards. `$RUN` is empty,
-or `exec` as a service; `$OTHER` is the same for a second service. Source:
-docs/design/exec.md#in-scripts.
+Each test script prints the data it read, its exit codes, and the calling shell's final state. In a
+script, `$RUN` is either empty or an `exec` prefix for one service; `$OTHER` is the same for a
+second service. See docs/design/exec.md#in-scripts.
 """
 
 import os

@@ -80,13 +80,15 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignOnSite]:
 
 @pytest.fixture
 def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
-    """The shared site, whose sign-on settings and users are reset after the test."""
+    """The module's shared cluster, whose sign-on settings and users are reset after the test."""
     yield site
     site.provider.set_accounts(**PEOPLE)
     site.admin.ok(*site.connection)
 
 
-def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: SignOnSite) -> None:
+def test_second_login_reuses_the_manager_address_and_applies_the_users_current_groups(
+    site: SignOnSite,
+):
     bob, browser = site.open_shell("bob"), SignOnBrowser(site.provider)
 
     def sign_on(address: str) -> None:
@@ -106,7 +108,7 @@ def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: S
     assert "operator login" in bob.refused(3, "operator", "renew", "bob-example.org", *site.as_root)
 
 
-def test_removed_operator_cannot_log_in_until_admitted_again(site: SignOnSite) -> None:
+def test_removed_operator_cannot_log_in_until_an_admin_reinstates_them(site: SignOnSite) -> None:
     ada, browser = site.open_shell("ada"), SignOnBrowser(site.provider)
 
     def sign_on(address: str) -> None:
@@ -126,7 +128,7 @@ def test_removed_operator_cannot_log_in_until_admitted_again(site: SignOnSite) -
     )
 
 
-def test_a_refusal_in_the_browser_ends_the_command(site: SignOnSite) -> None:
+def test_login_command_fails_if_the_user_denies_consent_in_the_browser(site: SignOnSite) -> None:
     carol, browser = site.open_shell("carol"), SignOnBrowser(site.provider)
     done = site.login(carol, browser.refuse, "--manager", site.place)
     assert done.code == 3, done
@@ -184,9 +186,10 @@ def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: S
     assert [path for path, content in contents if any(form in content for form in needles)] == []
 
 
-def test_login_works_through_a_proxy_and_requires_group_from_nested_claim(
+def test_login_checks_the_required_group_in_a_nested_oidc_claim(
     changeable_site: SignOnSite,
 ) -> None:
+    """The login also works through an HTTPS proxy."""
     site = changeable_site
     site.provider.set_accounts(
         frank={"realm_access": {"roles": ["staff", "platform"]}},
@@ -211,7 +214,7 @@ def test_login_works_through_a_proxy_and_requires_group_from_nested_claim(
 def test_tokens_with_hundreds_of_groups_are_accepted(
     changeable_site: SignOnSite, tmp_path: Path
 ) -> None:
-    """Some providers list the groups in the ID token, and in the access token too."""
+    """Tokens can be large: some providers list all groups in both the ID and access token."""
     with signing_provider(tmp_path) as provider:
         (tmp_path / "ca.pem").write_text(provider.authorities)
         other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
@@ -228,8 +231,13 @@ def test_tokens_with_hundreds_of_groups_are_accepted(
         assert "heidi-example.org" in heidi.ok("operator", "ls")
 
 
-def test_people_sign_on_at_lemonldap(changeable_site: SignOnSite, tmp_path: Path) -> None:
-    """The groups come from userinfo, so an admin's login shows that `at_hash` was understood."""
+def test_user_can_log_in_through_a_lemonldap_oidc_provider(
+    changeable_site: SignOnSite, tmp_path: Path
+):
+    """LemonLDAP lists a user's groups at its userinfo endpoint, which needs the access token.
+
+    So getting the admin role from a group shows that the token's hash (`at_hash`) was verified.
+    """
     site, (port,) = changeable_site, find_free_ports(1)
     with run_lemonldap(tmp_path, port) as provider:
         bundle, secret = tmp_path / "bundle.pem", tmp_path / "secret"

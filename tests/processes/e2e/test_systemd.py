@@ -31,9 +31,11 @@ def test_cluster_works_under_the_shipped_systemd_units(systemd: UserSystemd) -> 
 
 
 @pytest.mark.threat("T-95")
-def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> None:
-    """`status` distinguishes a TPM from a host key, and another TPM cannot decrypt the
-    credential."""
+def test_manager_unlocks_with_a_tpm_encrypted_systemd_credential(base: Path) -> None:
+    """Another TPM cannot decrypt the credential.
+
+    `status` shows whether a TPM or only systemd's host key protects the credential.
+    """
     page = read_section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
     (settings,) = re.findall(r"^```ini\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (encrypt,) = re.findall(r"^# (systemd-creds .*)$", page, re.MULTILINE)

@@ -19,7 +19,10 @@ def cluster():
 
 @pytest.mark.threat("T-211")
 def test_locked_files_of_a_service_do_not_block_delivery_to_another(cluster):
-    """A manager does not resend a value that the node has, so the agent tries the locked files."""
+    """Managers do not resend a value that a node already has for another service.
+
+    The agent tries to copy it from that service's files, and must not hang if they are locked.
+    """
     (agent,) = cluster.agents
     for name in ("a", "b", "c"):
         cluster.create_secret(name, name.encode())
@@ -34,7 +37,9 @@ def test_locked_files_of_a_service_do_not_block_delivery_to_another(cluster):
 
 
 @pytest.mark.threat("T-210")
-def test_secret_is_erased_by_an_update_that_is_too_large_to_be_sent(cluster):
+def test_secret_removed_from_a_service_is_erased_even_if_the_update_is_too_large_to_deliver(
+    cluster,
+):
     (agent,) = cluster.agents
     for name, value in {"old": b"hunter2", "other": b"stays", "large": 500_000 * b"x"}.items():
         cluster.create_secret(name, value)

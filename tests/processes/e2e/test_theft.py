@@ -81,7 +81,7 @@ def _is_issued_by(chain: bytes, anchors: bytes) -> bool:
 
 
 @pytest.mark.threat("T-133")
-def test_restore_after_theft_keeps_the_node_and_refuses_stolen_credentials() -> None:
+def test_restore_after_a_manager_is_stolen_keeps_nodes_and_refuses_stolen_credentials() -> None:
     with empty_cluster() as cluster:
         admin = CommandLine(cluster.base / "admin")
         agent, credentials = _create_cluster(cluster, admin)

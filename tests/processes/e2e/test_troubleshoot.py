@@ -252,7 +252,10 @@ def test_documented_steps_restore_access_after_the_last_admin_is_removed(machine
 
 
 def restart_later(machine: Machine, days: int) -> str:
-    """Restart and unlock the manager `days` ahead; return a command prefix that fakes that date."""
+    """Restart and unlock the manager with its clock `days` days in the future.
+
+    Return a prefix that runs other commands with the same fake date.
+    """
     later = f"env LD_PRELOAD={require_faketime()} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
     machine.end("")
     machine.start(f"{later} {MANAGER}")

@@ -1,4 +1,4 @@
-"""`strongroom ui` in a real browser, on a real cluster."""
+"""Test `strongroom ui` in a real browser, on a real cluster."""
 
 from pathlib import Path
 

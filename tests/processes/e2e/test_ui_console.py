@@ -25,7 +25,7 @@ ROLES = ("admin", "auditor", "deployer", "member")
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """Two teams, an operator of each role, and a service that fits no node."""
+    """A cluster with two teams, an operator of each role, and a service that no node can run."""
     with running_cluster(agents=1) as cluster:
         shell, manager = CommandLine(cluster.base / "roles"), cluster.managers[0]
         for role in ROLES:
@@ -67,7 +67,7 @@ def crawl(page: Browser) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_each_role_can_open_every_link_and_shown_commands_parse(
+def test_every_ui_link_opens_and_every_displayed_command_is_valid_for_each_role(
     cluster: RunningCluster, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(cluster.base / "roles"))
@@ -116,7 +116,7 @@ def test_header_says_live_only_while_the_page_is_updating(
 
 @pytest.mark.long
 @pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1024, "light"), (1366, "light")])
-def test_views_fit_the_screen_and_pass_accessibility_checks(
+def test_ui_pages_fit_the_screen_and_pass_accessibility_checks(
     cluster, tmp_path, width, scheme
 ) -> None:
     rollout = cluster.ok("GET", "/v1/rollouts")["rollouts"][0]["id"]

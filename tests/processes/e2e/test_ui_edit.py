@@ -59,7 +59,9 @@ def assert_file(cluster: RunningCluster, service: str, name: str, content: bytes
 
 
 @pytest.mark.threat("T-165")
-def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: BrowserUser) -> None:
+def test_secret_entered_in_a_web_form_is_delivered_to_a_new_service(
+    cluster: RunningCluster, person: BrowserUser
+):
     value = f" {CANARY} \u00e9\u20ac\t<b>&amp;\n\nlast line\n"
     person.open("/secrets")
     person.follow("New secret")
@@ -236,7 +238,7 @@ def test_forms_work_without_javascript(cluster: RunningCluster, person: BrowserU
     assert cluster.agents[0].read("old", "plain") == b"by the command"
 
 
-def test_evict_form_previews_exposed_secrets_and_requires_the_node_name(
+def test_node_eviction_form_lists_the_nodes_secrets_and_requires_its_name_as_confirmation(
     cluster: RunningCluster, person: BrowserUser
 ) -> None:
     agent = cluster.add_agent()

@@ -55,7 +55,7 @@ def list_attached_secrets(cluster: RunningCluster, service: str) -> list[str]:
 
 
 @pytest.mark.threat("T-164")
-def test_a_double_click_is_one_change_in_the_audit(
+def test_submitting_a_form_twice_records_only_one_change_in_the_audit_log(
     cluster: RunningCluster, admin: FormClient
 ) -> None:
     cluster.create_secret("twice", b"first")
@@ -106,7 +106,7 @@ def test_manager_errors_are_shown_beside_their_form_fields(admin: FormClient) ->
     assert "no service" in find_field_error(admin.submit("/edit/attach", fields), "service")
 
 
-def test_rotate_form_calls_the_hook_or_says_that_it_did_not(
+def test_rotate_form_calls_the_rotation_hook_for_generated_but_not_user_entered_values(
     cluster: RunningCluster, admin: FormClient
 ) -> None:
     party = CredentialIssuer(cluster.base)
@@ -121,7 +121,9 @@ def test_rotate_form_calls_the_hook_or_says_that_it_did_not(
     assert "hook party was not called" in admin.submit(path, admin.form(path) | {"value": "mine"})
 
 
-def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: FormClient) -> None:
+def test_forms_allow_only_the_changes_that_a_team_member_may_make(
+    cluster: RunningCluster, admin: FormClient
+):
     for name in ("own", "used", "seen", "other"):
         cluster.ok("POST", f"/v1/secrets?name={name}&label=team={name}", b"first")
     with open_ui_as_new_operator(cluster, "alice", "--role", "member") as alice:

@@ -52,7 +52,10 @@ def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
 
 @dataclass
 class Overlap:
-    """Service `web` on two nodes has version 3, and version 2 is valid for another week."""
+    """A cluster in which two versions of a database password are valid at once.
+
+    Service `web` has version 3 on two nodes, and version 2 stays valid for another week.
+    """
 
     cluster: RunningCluster
     shell: CommandLine
@@ -90,7 +93,7 @@ def start_overlap(server: Server) -> Iterator[Overlap]:
 
 @pytest.mark.threat("T-110")
 @pytest.mark.parametrize("server", [on_redis, on_postgresql], ids=lambda server: server.__name__)
-def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:
+def test_database_refuses_every_password_that_an_evicted_node_had(server: Server) -> None:
     with start_overlap(server) as overlap:
         queued = overlap.shell.run("secret", "rotate", SECRET, "--generate", "--timeout", "0s")
         assert queued.code == 4
@@ -112,7 +115,7 @@ def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:
         assert overlap.admits(overlap.read_password()) is True
 
 
-def test_status_lists_an_evicted_nodes_pinned_password_until_it_is_revoked() -> None:
+def test_status_reports_a_pinned_secret_version_known_to_an_evicted_node_until_revoked() -> None:
     with start_overlap(on_redis) as overlap:
         shell, cluster = overlap.shell, overlap.cluster
         shell.ok(

@@ -58,7 +58,7 @@ print(client.list("secret/metadata")["data"]["keys"])
 
 @pytest.fixture(scope="module")
 def clients(tmp_path_factory):
-    """Copies of the clients that a service's uid can read."""
+    """Copies of the Vault client programs, in a directory that a service's uid can read."""
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")
@@ -119,7 +119,7 @@ def test_vault_clients_read_only_their_own_services_secrets(clients):
             rendering.stop()
 
 
-def test_an_operator_sees_metadata_and_no_value(clients):
+def test_operator_using_a_vault_client_sees_secret_metadata_but_no_values(clients):
     with start_cluster_with_operator() as (cluster, ada):
         cluster.ok("POST", "/v1/secrets?name=db&label=team=red", b"c4n4ry")
         ada.ok("context", "export", "--docker", "bundle")

@@ -1,7 +1,7 @@
-"""Check that commands report a change's true outcome, with real programs, checks, hooks and clocks.
+"""Check that commands report a change's true outcome, using real programs and real time.
 
-Each row combines a change, a fault and a health check. The rows mostly wait, so they share one
-cluster and run at the same time.
+Each test case combines a change, a fault and a health check. The cases spend most of their time
+waiting, so they share one cluster and run concurrently.
 """
 
 import json
@@ -127,14 +127,16 @@ def test_reported_outcome_of_a_change_matches_the_programs_real_state(results, r
 
 
 @pytest.mark.usefixtures("results")
-def test_metrics_count_the_same_findings_as_status(cluster):
+def test_metrics_count_the_same_problems_that_status_reports(cluster):
     shell = open_admin_shell(cluster)
     # The process check of a program that keeps crashing comes and goes, and the gauge is cached.
     shell.ok("service", "rm", *(f"s{n}" for n, row in enumerate(ROWS) if "crash process" in row))
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
 
 
-def test_service_update_fails_until_a_crashed_exec_is_started_again(cluster, request, tmp_path):
+def test_service_update_reports_failure_until_the_crashed_exec_process_is_restarted(
+    cluster, request, tmp_path
+):
     row, update = Row("update", "none", "unchecked"), CHANGES["update"]
     trial = RealTrial(row, open_admin_shell(cluster), cluster.add_agent(), "redeployed")
     trial.launcher = ("env", "--chdir", str(tmp_path))

@@ -32,7 +32,7 @@ def _start_unprivileged_agent(cluster: RunningCluster, given_root: Path) -> Agen
     return agent
 
 
-def test_unprivileged_agent_writes_to_a_given_tmpfs_but_not_to_a_disk() -> None:
+def test_unprivileged_agent_writes_secrets_to_a_premounted_tmpfs_but_not_to_a_disk() -> None:
     with running_cluster() as cluster:
         given_root = cluster.base / "volumes"
         _mount_volume(given_root / "red")

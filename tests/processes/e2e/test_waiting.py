@@ -11,7 +11,7 @@ from tests.harness.clusters.running import RunningCluster, running_cluster, wait
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and two agents that both run `wide`."""
+    """A cluster with one manager on SQLite, and two agents that both run the service `wide`."""
     with running_cluster(agents=2) as running:
         running.create_secret("credential", b"1")
         running.create_service("wide", 22_001, "credential", replicas=2)
@@ -33,7 +33,7 @@ def test_rotate_returns_only_when_every_node_has_the_new_value(
         assert output.startswith(f"version {number} on 2 of 2 nodes in ")
 
 
-def test_rotate_timeout_names_the_unresponsive_node_and_keeps_the_change(
+def test_timed_out_rotate_command_reports_the_unresponsive_node_and_does_not_roll_back(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
     stopped, other = cluster.agents

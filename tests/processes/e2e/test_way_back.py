@@ -26,7 +26,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def root(cluster: RunningCluster) -> CommandLine:
-    """A shell without any operator context."""
+    """A shell without operator credentials, like that of root on a manager's machine."""
     return CommandLine(cluster.base / "root")
 
 

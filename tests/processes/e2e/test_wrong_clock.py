@@ -1,4 +1,4 @@
-"""One of three managers has a wrong clock, which its OpenSSL reads too."""
+"""Test three managers, of which one has a wrong clock that also affects its TLS library."""
 
 import subprocess
 from datetime import UTC, datetime, timedelta

@@ -1,4 +1,4 @@
-"""Test the README's installation under systemd. tests/systems/year is the long version."""
+"""Test the README's installation under systemd. Longer tests are in tests/systems/year."""
 
 import pytest
 
@@ -13,8 +13,11 @@ def restart_manager(owner):
     owner.desk.ok("sudo systemctl restart strongroom-manager")
 
 
-def test_installed_cluster_rotates_after_a_unit_upgrade_and_a_restart():
-    """etcd and the hook first run under the systemd unit of 0.4.0, which `setup` then replaces."""
+def test_installed_cluster_rotates_secrets_after_a_systemd_unit_upgrade_and_a_restart():
+    """The cluster starts under the systemd unit of release 0.4.0, which `setup` then replaces.
+
+    etcd and a rotation hook must work under that old unit too.
+    """
 
     def renew_unit(owner):
         assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)

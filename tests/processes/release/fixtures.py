@@ -1,4 +1,4 @@
-"""Provides clusters of each release, filled by running that release's command scripts (stories)."""
+"""Provides a cluster of each release, populated by a script of that release's CLI commands."""
 
 import contextlib
 import functools
@@ -73,7 +73,7 @@ def _get_releases(item: pytest.Item) -> set[Release]:
 
 
 def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) -> bool:
-    """Return whether one of the selected tests is likely to ask for this combination."""
+    """Return whether a selected test is likely to need these manager and CLI releases."""
     return any(
         {manager, commands} <= _get_releases(item) | {NEW}
         and (manager is commands or "manager" in item.fixturenames)
@@ -84,11 +84,13 @@ def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) ->
 
 @pytest.fixture(scope="session")
 def filled_cluster(request: pytest.FixtureRequest) -> Iterator[ClusterFactory]:
-    """A function that returns a filled cluster and the results of the commands that filled it.
+    """A function that returns a cluster with sample data, and the results of its setup commands.
 
-    Its arguments are the manager's release, the release of the CLI and agent, and the engine.
-    Commands mostly wait, so the first call starts all clusters that the run needs on that engine,
-    three at a time. With `-k`, clusters start only on demand.
+    Its arguments are the manager's release, the release of the CLI and agent, and the storage
+    engine.
+
+    Setup is mostly waiting, so the first call starts all clusters that the selected tests need on
+    that engine, three at a time. With `pytest -k`, clusters start only on demand.
     """
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
 

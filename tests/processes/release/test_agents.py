@@ -101,7 +101,7 @@ def test_a_template_is_rendered_again_at_a_rotation(
 
 
 @pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[2:]), ids=str)
-def test_confinement_and_signing_policy_apply_across_releases(
+def test_node_and_signed_image_restrictions_on_secrets_are_enforced_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
     site, _ = filled_cluster(manager, agent)
@@ -119,7 +119,7 @@ def test_confinement_and_signing_policy_apply_across_releases(
 def test_a_rotation_restarts_a_program_with_its_new_environment(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    """The agent reports the restart in notices, which the manager and the command interpret."""
+    """The manager and the CLI must understand the restart report of an agent of another release."""
     site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     assert node.read("account", "account.conf") == b"YWRh"
@@ -161,8 +161,10 @@ def test_agent_0_1_0_never_writes_unrendered_template() -> None:
 
 
 @pytest.mark.long
-def test_agent_0_1_0_keeps_working_through_rotation_of_both_cas() -> None:
-    """Agent 0.1.0 renews certificates only when they are due, so the managers must wait for it."""
+def test_agent_0_1_0_keeps_working_while_both_certificate_authorities_are_rotated() -> None:
+    """Agent 0.1.0 never renews a certificate early, so a CA rotation must wait for its next
+    renewal.
+    """
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(
             cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s"

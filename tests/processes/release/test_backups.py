@@ -80,7 +80,7 @@ def test_backup_of_earlier_release_restores_identical_values(
 
 
 @pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
-def test_old_backup_can_be_exported_and_restored_with_new_cas(
+def test_old_backup_can_be_exported_and_restored_with_new_certificate_authorities(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
     source, _ = filled_cluster(earlier, earlier)
@@ -113,7 +113,7 @@ def test_old_backup_can_be_exported_and_restored_with_new_cas(
     ],
     ids=str,
 )
-def test_restrictions_and_signatures_of_format_3_are_restored(
+def test_secret_restrictions_and_image_signatures_survive_a_restore_across_releases(
     filled_cluster: ClusterFactory, creator: Release, restorer: Release
 ) -> None:
     source, _ = filled_cluster(

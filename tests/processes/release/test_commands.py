@@ -43,8 +43,10 @@ def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
 
 
 @pytest.mark.long
-def test_only_intended_commands_fail_in_script_of_0_2_0(filled_cluster: ClusterFactory) -> None:
-    """A mistyped line would fail with every release, and so compare as equal."""
+def test_compatibility_script_for_0_2_0_has_no_unintended_command_failures(
+    filled_cluster: ClusterFactory,
+):
+    """A mistyped command would fail on every release, so comparing releases would not reveal it."""
     _, expected = filled_cluster(V2, V2)
     refused = [result for result in expected[len(read_story(V1)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
@@ -58,7 +60,9 @@ def test_only_intended_commands_fail_in_script_of_0_2_0(filled_cluster: ClusterF
 
 
 @pytest.mark.long
-def test_only_intended_commands_fail_in_script_of_0_3_0(filled_cluster: ClusterFactory) -> None:
+def test_compatibility_script_for_0_3_0_has_no_unintended_command_failures(
+    filled_cluster: ClusterFactory,
+):
     _, expected = filled_cluster(V3, V3)
     refused = [result for result in expected[-len(read_story(V3)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
@@ -70,7 +74,9 @@ def test_only_intended_commands_fail_in_script_of_0_3_0(filled_cluster: ClusterF
 
 
 @pytest.mark.long
-def test_only_intended_commands_fail_in_script_of_0_4_0(filled_cluster: ClusterFactory) -> None:
+def test_compatibility_script_for_0_4_0_has_no_unintended_command_failures(
+    filled_cluster: ClusterFactory,
+):
     _, expected = filled_cluster(V4, V4)
     refused = [result for result in expected[-len(read_story(V4)) :] if result.code]
     assert [(result.line, result.code) for result in refused] == [
@@ -79,7 +85,9 @@ def test_only_intended_commands_fail_in_script_of_0_4_0(filled_cluster: ClusterF
 
 
 @pytest.mark.long
-def test_only_intended_commands_fail_in_script_of_0_5_0(filled_cluster: ClusterFactory) -> None:
+def test_compatibility_script_for_0_5_0_has_no_unintended_command_failures(
+    filled_cluster: ClusterFactory,
+):
     _, expected = filled_cluster(V5, V5)
     refused = [result for result in expected[-len(read_story(V5)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
@@ -89,13 +97,17 @@ def test_only_intended_commands_fail_in_script_of_0_5_0(filled_cluster: ClusterF
 
 
 @pytest.mark.long
-def test_script_of_0_6_0_succeeds_and_prints_repair_field(filled_cluster: ClusterFactory) -> None:
+def test_compatibility_script_for_0_6_0_succeeds_and_prints_a_json_field_named_repair(
+    filled_cluster: ClusterFactory,
+):
     _, expected = filled_cluster(V6, V6)
     assert [result for result in expected[-len(read_story(V6)) :] if result.code] == []
     assert any('"repair"' in result.stdout for result in expected[-len(read_story(V6)) :])
 
 
-def test_only_intended_commands_fail_in_script_of_0_7_0(filled_cluster: ClusterFactory) -> None:
+def test_compatibility_script_for_0_7_0_has_no_unintended_command_failures(
+    filled_cluster: ClusterFactory,
+):
     _, expected = filled_cluster(V7, V7)
     refused = [result for result in expected[-len(read_story(V7)) :] if result.code]
     assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused

@@ -87,10 +87,10 @@ def _finish_and_shut_out(site: ReleaseCluster, earlier: Release) -> None:
 
 
 @pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
-def test_downgrade_before_upgrade_finish_keeps_all_data(
+def test_downgrade_keeps_all_data_if_the_upgrade_was_not_finalised(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
-    """Each release also retires a credential whose overlap period the other release started."""
+    """If one release rotates a credential, the other retires the old version when it is due."""
     site, _ = filled_cluster(NEW, earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     party = CredentialServer(site.cluster.base)

@@ -1,4 +1,4 @@
-"""The commands and modules that a release's docs, units and images start still work."""
+"""Entry points used by earlier releases' docs, systemd units and images still work."""
 
 import re
 import subprocess
@@ -35,7 +35,7 @@ def test_modules_that_a_release_documents_still_run_with_python_m(release):
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_commands_of_units_still_exist_with_their_flags(release):
+def test_commands_and_flags_used_by_released_systemd_units_still_exist(release):
     commands = find_offered(release, r"^ExecStart=.*?/bin/(strongroom\S*) (.*?)(?: -- .*)?$")
     assert commands
     for program, words in commands:
@@ -46,6 +46,6 @@ def test_commands_of_units_still_exist_with_their_flags(release):
 
 @pytest.mark.parametrize("release", RELEASED[1:], ids=str)
 @pytest.mark.parametrize("program", ["strongroom", "strongroom-agent"])
-def test_launchers_that_users_copied_still_start(release, program):
+def test_launcher_scripts_of_earlier_releases_still_start_the_current_programs(release, program):
     launcher = release.source / "packaging/bin" / program
     subprocess.run([sys.executable, "-I", launcher, "--version"], check=True)

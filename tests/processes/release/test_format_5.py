@@ -17,7 +17,7 @@ def list_lockouts(site):
 
 
 @pytest.mark.parametrize(("writer", "reader"), pair_with_current([V5, V6, V7]), ids=str)
-def test_lockout_warning_survives_upgrade_and_downgrade(writer, reader):
+def test_warning_about_revoking_a_password_in_use_survives_upgrade_and_downgrade(writer, reader):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()
         earlier = reader if writer is NEW else writer

@@ -12,7 +12,9 @@ pytestmark = [
 ]
 
 
-def test_expiry_of_longer_lived_certificates_survives_release_change(writer, reader):
+def test_expiry_date_of_certificates_issued_before_a_ttl_cut_survives_upgrade_or_downgrade(
+    writer, reader
+):
     reduce = ("ca", "update", "--service-ttl", "10m")
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, V7, V7)

@@ -1,4 +1,7 @@
-"""Large services work across releases, although those before 0.3.0 cannot split assignments."""
+"""Services with much secret data work when managers and agents run different releases.
+
+Releases before 0.3.0 cannot split a node's assignments into several messages.
+"""
 
 import pytest
 

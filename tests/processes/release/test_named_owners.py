@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 OWNER, GROUP, NOBODY = 33, 34, 65_534
 
 
-def test_only_named_owner_and_group_can_read_file_after_upgrade():
+def test_only_the_configured_owner_and_group_can_read_a_secret_file_after_agent_upgrade():
     find, name_group = read_page_commands("../../CHANGELOG#upgrade-to-070")
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)

@@ -152,17 +152,17 @@ def test_forked_workers_read_secrets_from_files_and_raw_socket(nodes, release, r
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_forked_workers_share_an_http_client(nodes, release):
+def test_forked_workers_can_read_secrets_through_a_shared_http_client(nodes, release):
     nodes.check(release, HTTP_CLIENT + IN_FORKED_WORKERS, get_closing_headers(release))
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_script_reads_http_to_the_end_of_the_connection(nodes, release):
+def test_http_client_that_reads_until_eof_gets_its_secrets_from_the_agent(nodes, release):
     nodes.check(release, TO_THE_END + IN_ONE_PROCESS, get_closing_headers(release))
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_hvac_reads_in_one_process_and_in_forked_workers(nodes, hvac, release):
+def test_hvac_vault_client_reads_secrets_in_one_process_and_in_forked_workers(nodes, hvac, release):
     nodes.check(release, hvac + IN_ONE_PROCESS)
     nodes.check(release, hvac + IN_FORKED_WORKERS, get_closing_headers(release))
 

@@ -24,7 +24,7 @@ _INTERNAL: Final = {"--ends-with"}
 
 
 @pytest.mark.parametrize("page", _ROWS)
-def test_everything_in_reference_of_0_1_0_still_exists(page: str) -> None:
+def test_everything_documented_in_the_reference_manual_of_0_1_0_still_exists(page: str) -> None:
     before, now = set(_parse_reference(page)), {item for item, _ in OFFERED[page]()}
     assert before
     assert {item for item in before - now if item.name not in _INTERNAL} == set()
@@ -41,7 +41,10 @@ def test_no_flag_field_or_setting_became_required_since_0_1_0(page: str) -> None
 
 @pytest.fixture(scope="module", params=RELEASED[1:], ids=str)
 def offered(request: pytest.FixtureRequest) -> dict[str, dict[InterfaceItem, bool]]:
-    """A release's flags, routes, settings and errors by reference page, and if each is required."""
+    """The flags, routes, settings and error codes of one release, grouped by reference page.
+
+    Each item also says whether it is required.
+    """
     release = request.param
     module = "tests.release" if release in list_releases_up_to(V5) else "tests.harness.release"
     program = (
@@ -77,7 +80,10 @@ def test_no_released_option_is_removed_or_newly_required(
 
 
 def test_stored_openapi_copy_matches_latest_release() -> None:
-    """`tests/unit/tools/test_api_compatibility.py` reads this copy, to work without git history."""
+    """The latest release's OpenAPI document is checked in, so that tests need no git history.
+
+    `tests/unit/tools/test_api_compatibility.py` reads it.
+    """
     released = RELEASED[-1].source / "docs" / "reference" / "openapi.json"
     assert (NEW.source / "tests/harness/release/openapi.json").read_bytes() == released.read_bytes()
 

@@ -79,7 +79,7 @@ def test_old_and_new_managers_serve_the_same_cluster(
         _use_format_2(site, earlier, "mixed")
 
 
-def test_upgrade_finish_succeeds_only_when_all_managers_are_upgraded(
+def test_upgrade_can_be_finalised_only_when_all_managers_are_upgraded(
     site: ReleaseCluster, earlier: Release
 ) -> None:
     first, second, last = site.cluster.managers
@@ -107,7 +107,9 @@ def test_upgrade_finish_succeeds_only_when_all_managers_are_upgraded(
 def test_downgraded_manager_refuses_store_with_newer_format(
     site: ReleaseCluster, earlier: Release
 ) -> None:
-    """The old release would omit newer fields from its responses. The others keep serving."""
+    """If it served, the downgraded manager would omit newer fields. The other managers keep
+    serving.
+    """
     last = site.cluster.managers[-1]
     last.stop()
     switch_release(last, earlier)
@@ -127,7 +129,7 @@ def test_downgraded_manager_refuses_store_with_newer_format(
 
 
 def _use_format_2(site: ReleaseCluster, earlier: Release, stage: str) -> None:
-    """Use the features of format 2 on the first manager, and read the result on every manager."""
+    """Use features of store format 2 on one manager, and read the result on every manager."""
     admin, cluster = site.admin, site.cluster
     first, (agent,) = cluster.managers[0], cluster.agents
     admin.ok("context", "use", "default", "--manager", first.api)

@@ -7,7 +7,7 @@ from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_a_dry_run_changes_nothing_and_the_undo_restores_the_spec(release) -> None:
+def test_service_update_dry_run_changes_nothing_and_undoing_an_update_restores_the_spec(release):
     with empty_cluster() as cluster:
         admin = ReleaseCluster.initialise(cluster, release, NEW).admin
         admin.ok("secret", "create", "db", "-", stdin=b"one")

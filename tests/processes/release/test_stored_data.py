@@ -1,4 +1,4 @@
-"""Today's manager starts on the data directory of every release, as tests/vectors keeps them."""
+"""The current manager starts on each release's data directory, saved in tests/vectors."""
 
 import base64
 
@@ -42,7 +42,7 @@ def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) 
 
 
 def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
-    """0.1.0 stored only the key's verifier. The manager derives the public key when it unlocks."""
+    """0.1.0 did not store the unlock key's public key, so the manager derives it on unlock."""
     version = "data_dir_v0_1_0"
     known = load_known_contents(version)
     with empty_cluster() as cluster:
@@ -68,7 +68,7 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
 
 
 def _renew_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
-    """Get a new admin certificate through the admin socket, as the old key is not stored."""
+    """Get a new admin certificate through the admin socket; the test data has no admin key."""
     key = new_key()
     csr = base64.b64encode(make_csr(key)).decode()
     reply = manager.admin("POST", "/admin/operator-renew", {"name": "ada", "csr": csr})

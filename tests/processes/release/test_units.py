@@ -19,8 +19,8 @@ def test_cluster_runs_under_systemd_units_of_earlier_release(systemd, release, m
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_setup_does_not_mistake_released_units_for_edited_units(release):
-    """Units that were installed by hand are missing from the record that `setup` keeps."""
+def test_setup_does_not_mistake_systemd_units_of_earlier_releases_for_user_edits(release):
+    """`setup` has no record of units installed by hand, so it must recognise their content."""
     shipped = {path.name: path for path in (release.source / "packaging/systemd").iterdir()}
     for name in shipped.keys() & {units.MANAGER, units.AGENT, units.DOCKER_SOCKET}:
         is_current = shipped[name].read_bytes() == (under_systemd.UNITS / name).read_bytes()

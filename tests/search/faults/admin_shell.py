@@ -42,7 +42,7 @@ class AdminShell:
         (home / UNLOCK_KEY_FILE).write_text(cluster.unlock_key)
 
     def sign_in(self, manager: ManagerProcess) -> None:
-        """Create the admin's context through the admin socket of a serving manager."""
+        """Get CLI credentials for the admin through the admin socket of the running `manager`."""
         self.shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
         self.share_credential()
 

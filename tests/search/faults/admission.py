@@ -1,4 +1,4 @@
-"""Admits the surviving nodes to a restored cluster, and retries commands that faults interrupt."""
+"""Lets running nodes rejoin a restored cluster, and retries commands that faults interrupt."""
 
 import subprocess
 import time

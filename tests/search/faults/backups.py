@@ -137,10 +137,10 @@ def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> 
 
 
 def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
-    """Return the mark that each secret in `CHAIN_SECRETS` has in a backup.
+    """Return the first line of each secret in `CHAIN_SECRETS`, as stored in a backup.
 
-    A mark is the unique first line of a test value. It is read from the primary version, with
-    `backup export`. `opened` has that command's arguments for the backup files and the unlock key.
+    That line identifies a test value. It is read from the primary version, with `backup export`.
+    `opened` has that command's arguments for the backup files and the unlock key.
     """
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]

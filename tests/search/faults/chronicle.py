@@ -1,10 +1,10 @@
 """Decrypts the etcd changes recorded during a fault test, and writes them out in revision order.
 
-This module runs as a separate process, with the unlock key on standard input:
-`python -m tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`
+This module runs as a separate process, with the unlock key on standard input: `python -m
+tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`
 
-The output also shows which manager was elected for the duties, and which manager actually performed
-them. Secret values are never decrypted.
+The output also shows which manager was elected to run background jobs, and which manager actually
+ran them. Secret values are never decrypted.
 """
 
 import asyncio
@@ -88,8 +88,8 @@ def recover_destroyed_epochs(
 def decrypt_events(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
     """Decrypt the recorded etcd changes in `lines`, and yield them in revision order.
 
-    Each item is (revision, time, changes). The changes also show when a manager was elected for the
-    duties, and when a duty was performed.
+    Each item is (revision, time, changes). The changes also show when a manager was elected to run
+    background jobs, and when such a job ran.
     """
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
@@ -163,10 +163,10 @@ class _Opener:
     def extract_duty_events(
         self, changes: Iterable[tuple[bytes, bytes | None]]
     ) -> Iterator[OpenedChange]:
-        """Yield the events that concern the duties, from one revision's etcd changes.
+        """Yield the events about background jobs, from one revision's etcd changes.
 
-        A `DUTY` event says which manager is now elected, if any. An `AUDIT_RECORD` event says which
-        manager has performed a duty.
+        A `DUTY` event says which manager is now elected to run the jobs, if any. An `AUDIT_RECORD`
+        event says which manager has run one.
         """
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])

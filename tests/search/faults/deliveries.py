@@ -30,7 +30,7 @@ class Receipt:
 
 
 def list_receipts(store: Mapping[str, Any]) -> list[Receipt]:
-    """Return the receipts in `store`, a dump of the store made by `store_reader`.
+    """Return the delivery receipts in `store`, a dump of the store made by `store_reader`.
 
     Secret ids and node ids are replaced by names where the names are known.
     """
@@ -127,9 +127,9 @@ def check_held_files(
 
     `sights` lists the file changes since the original managers were destroyed.
 
-    No file may change before its node is admitted. `admitted_at` has that time for each node. The
-    files in `lacking` hold lost versions. They must stay even after admission, because the operator
-    has not yet discarded those versions.
+    No file may change before an admin lets its node rejoin, at the time in `admitted_at`. The files
+    in `lacking` hold versions that the backup lacks. They must stay even afterwards, because the
+    admin has not yet discarded those versions.
     """
     for sight in sights:
         what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
@@ -146,10 +146,11 @@ def check_lost_list(
 ) -> Iterator[str]:
     """Check `rows`, the output of `backup lost`; yield a message for each missing or wrong row.
 
-    `lacking` has the files that hold lost versions. The output must list all of those versions.
+    `lacking` has the files on nodes whose versions the restored backup lacks. The output must list
+    all of those versions.
 
-    The output may also list a version for which `is_in_backup(secret, version)` is true. That
-    happens if the backup has the version, but does not assign it to the node.
+    It may also list a version for which `is_in_backup(secret, version)` is true. That happens if
+    the backup has the version, but does not assign it to the node.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -180,8 +181,9 @@ def check_probe_messages(
     A snapshot must include every client operation that ended before the probe asked for it. The
     times in `operations` count from `began`.
 
-    A receipt must be stored before its version is sent. `receipts` gives the receipts' etcd keys,
-    by (secret id, version, service id). `first_written` gives the revision that created each key.
+    A delivery receipt must be stored before its version is sent. `receipts` gives the receipts'
+    etcd keys, by (secret id, version, service id). `first_written` gives the revision that created
+    each key.
     """
     seen = sorted(
         (began + operation.end, int(operation.revision))
@@ -270,7 +272,8 @@ def compare_files(
 
 
 def check_acknowledgements(store: Mapping[str, Any]) -> list[str]:
-    """Return a message for each receipt that is still waiting for its node's acknowledgement.
+    """Return a message for each delivery receipt that is still waiting for its node's
+    acknowledgement.
 
     `store` is a dump of the store, taken when the cluster is idle. By then, every node must have
     reported the result of each delivery. Evicted and removed nodes are exempt.

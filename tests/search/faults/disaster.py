@@ -1,7 +1,8 @@
 """The second phase of a fault-injection test: destroys all managers, and restores a backup.
 
-The agents keep running. After the restore, the test admits the nodes, deals with lost versions, and
-runs its clients again. Faults are injected during each of these stages.
+The agents keep running. After the restore, the test lets the nodes rejoin, replaces or discards
+secret versions that the backup lacks, and runs its clients again. Faults are injected during each
+of these stages.
 
 The clients record a new operation history, which starts from the backup's contents.
 """
@@ -158,8 +159,8 @@ class Disaster:
     def run_workload(self) -> None:
         """Run the test clients against the restored cluster while injecting faults.
 
-        This also tests both ways to get rid of a lost version. Some lost versions are replaced by
-        the clients' writes, and the others are discarded explicitly.
+        Nodes may still hold secret versions that the backup lacks. The clients' writes replace some
+        of these versions, and the others are discarded explicitly.
         """
         cluster, workload = self.cluster, self.workload
         cluster.call("DELETE", f"/v1/secrets/{HOOKED}/schedule")
@@ -213,8 +214,8 @@ class Disaster:
     def judge(self, verdict: Verdict) -> None:
         """Check the restored cluster, and record violated guarantees in `verdict`.
 
-        No file should hold a lost version by now. The restored cluster never wrote such a value, so
-        it is reported as a value that nobody wrote.
+        By now, no node should hold a secret version that was lost in the restore. Any such version
+        is reported as a value that nobody wrote.
         """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.sleep))

@@ -1,4 +1,4 @@
-"""Checks that the duties, such as placing tasks, are performed only by the elected manager.
+"""Checks that only the elected manager runs background jobs (duties), such as placing tasks.
 
 Each write's audit record names the manager that made it. etcd stores both the elections and the
 writes, so their revisions show who was elected at that moment. No clock is needed.
@@ -43,7 +43,7 @@ def filter_record_changes(events: Iterable[Event]) -> list[Event]:
 
 
 def check_duties(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[str]:
-    """Yield a message whenever a manager performed a duty without being elected for it.
+    """Yield a message whenever a manager ran a background job without being elected to do so.
 
     `names` maps manager ids to manager names.
     """
@@ -64,7 +64,7 @@ def check_duties(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[
 
 
 def count_elections(events: Iterable[Event]) -> int:
-    """Count the terms of office: how often a manager was elected to run the duties."""
+    """Count how often a manager was elected to run the cluster's background jobs."""
     return sum(
         kind == DUTY and body is not None for _, _, changes in events for kind, _, body in changes
     )

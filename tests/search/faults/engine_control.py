@@ -4,7 +4,7 @@ Run it as a separate process: `python -m tests.search.faults.engine_control SOCK
 
 - `fill` activates etcd's NOSPACE alarm, as if the storage quota were exhausted.
 - `compact` waits for watches to catch up, prints `compacting`, and compacts etcd's history.
-- `holder` prints the id of the manager that holds the duties.
+- `holder` prints the id of the manager that runs background jobs.
 - `revoke` prints the same id, and revokes that manager's etcd lease.
 """
 
@@ -57,12 +57,12 @@ async def compact(socket: Path) -> None:
 
 
 async def holder(socket: Path) -> None:
-    """Print the id of the manager that holds the duties, or nothing if no manager does."""
+    """Print the id of the manager that runs background jobs, or nothing if no manager does."""
     await _print_holder(socket, ends=False)
 
 
 async def revoke(socket: Path) -> None:
-    """Print the id of the manager that holds the duties, and revoke that manager's etcd lease."""
+    """Print the id of the manager that runs background jobs, and revoke its etcd lease."""
     await _print_holder(socket, ends=True)
 
 

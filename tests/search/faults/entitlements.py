@@ -152,7 +152,7 @@ def _find_previous_version(secret: Body, version: Body) -> Body | None:
 
 @dataclass(slots=True)
 class Timeline:
-    """The history of each task's expected files and receipts during a run."""
+    """The history of each task's expected files and delivery receipts during a run."""
 
     changes: dict[Place, list[tuple[int, Files]]] = field(default_factory=dict)
     """For each task, the changes of its expected secret files, as (revision, files) pairs.
@@ -240,10 +240,10 @@ class Timeline:
         return found
 
     def has_receipt(self, node_id: str, file: tuple[str, str, int], revision: int) -> bool:
-        """Return whether the node had an open receipt for `file` at `revision`.
+        """Return whether, at `revision`, a delivery receipt said that the node might still have
+        `file`.
 
-        An open receipt means that the node might still have the file. `file` is (service id, secret
-        id, version).
+        `file` is (service id, secret id, version).
         """
         service_id, secret_id, version = file
         changes = self.receipts.get((service_id, node_id, secret_id, version), ())

@@ -1,6 +1,6 @@
 """Faults that make a manager or a node lose a lease.
 
-- The manager that runs the duties loses its etcd lease, but stays alive.
+- The manager that runs background jobs loses its etcd lease, but stays alive.
 - That manager is killed during a rollout.
 - A node is cut off from all managers until a file's lease expires.
 """
@@ -40,7 +40,7 @@ WIPED_S: Final = 60.0
 
 @contextlib.contextmanager
 def expire_duty_lease(nemesis: "Nemesis") -> Iterator[str]:
-    """Make the manager that runs the duties lose its etcd lease, without killing it.
+    """Make the manager that runs background jobs lose its etcd lease, without killing it.
 
     The method is chosen at random: revoke the lease, pause the manager, or isolate the manager.
     """
@@ -53,7 +53,7 @@ def expire_duty_lease(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
-    """Revoke the etcd lease of the manager that runs the duties, several times.
+    """Revoke the etcd lease of the manager that runs background jobs, several times.
 
     The manager notices the loss when it next tries to renew the lease.
     """
@@ -67,10 +67,10 @@ def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
-    """Pause the manager that runs the duties until its lease expires.
+    """Pause the manager that runs the background jobs until its etcd lease expires.
 
     Its etcd member keeps running. So the manager can still send its pending writes when it resumes,
-    although it has lost the duties.
+    although it is no longer elected.
     """
     holder = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
     pid = holder.pid
@@ -86,7 +86,7 @@ def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
-    """Cut the manager that runs the duties off from the other managers.
+    """Cut the manager that runs background jobs off from the other managers.
 
     Clients and agents can still reach it.
     """
@@ -103,7 +103,7 @@ def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
-    """Send SIGKILL to the manager that runs the duties, just as a rollout releases tasks."""
+    """Send SIGKILL to the manager that drives a rollout, just as the rollout reaches more tasks."""
     struck = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
     queried = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
     before = _fetch_released_tasks(nemesis, queried)
@@ -173,7 +173,7 @@ def _fetch_released_tasks(
 
 
 def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
-    """Return the manager that holds the duties according to etcd, or None if it is unknown.
+    """Return the manager that runs background jobs according to etcd, or None if it is unknown.
 
     `what` is the action for `engine_control`. "holder" only looks the manager up; "revoke" also
     revokes its etcd lease.
@@ -186,7 +186,7 @@ def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | Non
 
 
 def engine_responds(manager: FaultManager) -> bool:
-    """Return whether a manager's engine responds to a read that needs a quorum."""
+    """Return whether a manager's etcd responds to a read that needs a quorum."""
     return _run_engine_control(manager, "holder") is not None
 
 

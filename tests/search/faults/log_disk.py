@@ -86,7 +86,7 @@ class LogDisk:
 
 
 def get_wal_directory(manager: FaultManager) -> Path:
-    """Return where a manager's engine has its write-ahead log."""
+    """Return where a manager's etcd has its write-ahead log."""
     return manager.base / "disk/data/engine/member/member/wal"
 
 
@@ -142,7 +142,7 @@ def detach_disk(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def engine_stopped(manager: FaultManager) -> Iterator[None]:
-    """Pause a manager and kill its engine; after the block, the manager restarts the engine."""
+    """Pause a manager and kill its etcd; after the block, the manager restarts etcd."""
     manager.wanted = False
     pid = manager.pid if manager.running else 0
     if pid:
@@ -184,7 +184,7 @@ def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
 
 
 def _wait_for_quorum(nemesis: "Nemesis", manager: FaultManager) -> None:
-    """Wait until a manager's engine responds to a read that needs a quorum."""
+    """Wait until a manager's etcd responds to a read that needs a quorum."""
     until = time.monotonic() + STARTS_S
     while not engine_responds(manager) and time.monotonic() < until:
         nemesis.sleep(POLL_S)

@@ -1,4 +1,4 @@
-"""Simulates an admin who creates backups and rotates keys and CAs during a fault run.
+"""Simulates an admin who creates backups and rotates keys and CAs during a fault-injection run.
 
 Any command may fail, but a command that reported success must have taken effect. Every rotation
 must finish after the faults are healed.

@@ -114,7 +114,7 @@ def _read(state: State, operation: Operation) -> "State | Literal['impossible']"
 
 
 def _issue(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a node's request for a secret: the node must get the primary version's value."""
+    """Model a node's request for a secret: the node must get the secret's current value."""
     if operation.outcome != "ok":
         return state
     return state if state is not None and operation.value == state[1] else IMPOSSIBLE

@@ -45,7 +45,7 @@ class Weight(StrEnum):
 
 
 class Control(StrEnum):
-    """The outcome of a control run, which is a fault run without a planted bug."""
+    """The outcome of a control run, which is a fault-injection run without a planted bug."""
 
     PASSED = "passed"
     UNREST = "does not come to rest"
@@ -147,7 +147,7 @@ class Result:
 
 @dataclass(slots=True)
 class Trials:
-    """Tries out whether fault runs find planted bugs.
+    """Tries out whether fault-injection runs find planted bugs.
 
     A run that fails is compared with a control run, which has no planted bug. Control runs are
     cached by their options.
@@ -168,7 +168,7 @@ class Trials:
         return self._controls[options]
 
     def try_bug(self, name: str, choices: Iterable[RunOptions]) -> Result:
-        """Plant the bug `name`, and perform fault runs until one of them finds it.
+        """Plant the bug `name`, and perform fault-injection runs until one of them finds it.
 
         `choices` has the options for each run to try. Returns the result of the last run performed.
         """

@@ -119,7 +119,7 @@ class Nemesis:
         return (len(self.cluster.managers) - 1) // 2
 
     def find_leader(self) -> FaultManager:
-        """Return the manager whose engine is the leader, or a random manager if none responds."""
+        """Return the manager whose etcd is the leader, or a random manager if none responds."""
         for manager in self.cluster.fault_managers():
             with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
                 response = self.cluster.call("GET", "/v1/status", managers=[manager])

@@ -1,4 +1,4 @@
-"""Parses the options of a fault run, and builds the command line that repeats the run."""
+"""Parses the options of a fault-injection run, and builds the command line that repeats the run."""
 
 import argparse
 import secrets
@@ -11,7 +11,7 @@ OUTPUT = Path("build/faults")
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The command-line options of a fault run."""
+    """The command-line options of a fault-injection run."""
 
     minutes: float
     managers: int
@@ -43,7 +43,7 @@ class Options:
 
 
 def parse(arguments: Sequence[str]) -> Options:
-    """Parse the command-line `arguments` of a fault run."""
+    """Parse the command-line `arguments` of a fault-injection run."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.faults")
     parser.add_argument("--minutes", type=float, default=3.0)
     parser.add_argument("--managers", type=int, default=3)

@@ -100,9 +100,10 @@ class Probe:
         return tuple(sorted(self._held, key=lambda key: (key.secret_id, key.version)))
 
     async def _request_snapshots(self, connection: ClientConnection) -> None:
-        """Request a snapshot at random intervals, one at a time.
+        """Ask the manager for this node's full assignments at random intervals, one request at a
+        time.
 
-        Each snapshot must include every write that was acknowledged before its request.
+        Each response must reflect every write that was acknowledged before its request.
         """
         with contextlib.suppress(WebSocketException, OSError):
             while True:

@@ -1,7 +1,8 @@
 """Checks the store's history for violations of the product's guarantees.
 
-The checks cover secret versions, receipts, rollouts, rotations and evictions. They examine the
-committed records revision by revision, so they do not depend on timing. This module does no I/O.
+The checks cover secret versions, delivery receipts, rollouts, rotations and evictions. They examine
+the committed records revision by revision, so they do not depend on timing. This module does no
+I/O.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -15,7 +16,7 @@ _OVER: Final = frozenset({"finished", "failed", "rolled_back", "superseded"})
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One change of one record."""
+    """A change to one store record, as seen in the store's history."""
 
     revision: int
     records: Records
@@ -130,7 +131,7 @@ def _check_rollout(change: Change) -> Iterator[str]:
 
 
 def is_paused_by_exposure(rollout: Body) -> bool:
-    """Return whether `rollout` is paused because a rollback would restore an exposed version."""
+    """Return whether `rollout` paused to avoid restoring a version that an evicted node had."""
     return rollout["state"] == "paused" and "that an evicted node had" in rollout["reason"]
 
 
@@ -216,8 +217,8 @@ def check_manifests(
     `messages` are the messages that the node received. `timeline` has the expected files up to
     revision `last`. Later messages are skipped.
 
-    There is one exception, because a file cannot be sent before its receipt is stored. In a delta,
-    a service keeps its old files until all its new files have receipts
+    There is one exception, because a file cannot be sent before its delivery receipt is stored. In
+    a delta, a service keeps its old files until all its new files have receipts
     (docs/design/internals.md#order-of-deliveries).
     """
     before: set[tuple[str, str, int]] = set()

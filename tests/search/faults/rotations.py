@@ -4,7 +4,7 @@ The first client rotates the secret `GATED`, whose rollouts must pass a health c
 fail that check on purpose, and their rollouts must roll back.
 
 The second client tells the cluster to rotate the secret `HOOKED` through a hook. It also poses as a
-node to fetch that secret. The third party must accept every value that the client fetches.
+node to fetch that secret. The external service must accept every value that the client fetches.
 """
 
 import threading
@@ -282,7 +282,7 @@ class Rotations:
     def _in_use(self, client: Client, agents: Sequence[AgentProcess]) -> bool:
         """Return whether the current value of the secret `HOOKED` is in use everywhere.
 
-        The third party must accept the value, and all `agents` must have it in their files.
+        The external service must accept the value, and all `agents` must have it in their files.
         """
         value = self.issue(client)
         if value is None:

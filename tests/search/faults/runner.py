@@ -1,4 +1,6 @@
-"""Performs one fault run: builds a cluster, runs clients under faults, and checks the results."""
+"""Performs one fault-injection run: builds a cluster, runs clients under faults, and checks the
+results.
+"""
 
 import json
 import random
@@ -57,7 +59,7 @@ SERVICE_TTL_S = 60.0
 
 
 def run(options: Options) -> int:
-    """Perform a fault run, print its statistics and violations, and return the exit code."""
+    """Run one fault-injection test, print statistics and violations; return the exit code."""
     enter_own_network()
     enter_own_mounts()
     kinds = options.select(FAULTS)

@@ -1,4 +1,4 @@
-"""Starts the processes that observe a fault run, and reads their output.
+"""Starts the processes that observe a fault-injection run, and reads their output.
 
 `watcher` logs the changes in etcd, `probe` logs the deliveries to a fake node, and `store_reader`
 summarises the store.
@@ -23,7 +23,9 @@ PROBE = "probe"
 
 @dataclass(slots=True)
 class Sidecars:
-    """The processes that observe the cluster during a fault run, each with its own log file."""
+    """The processes that observe the cluster during a fault-injection run, each with its own log
+    file.
+    """
 
     cluster: FaultCluster
     seed: int
@@ -45,7 +47,7 @@ class Sidecars:
         return self.cluster.base / "sealed.log"
 
     def start_watcher(self) -> None:
-        """Start watching every manager's engine."""
+        """Start watching every manager's etcd."""
         words = [
             f"{manager.name}={manager.engine_socket}" for manager in self.cluster.fault_managers()
         ]

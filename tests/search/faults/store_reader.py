@@ -131,7 +131,8 @@ def _summarise_records(store: SealedStore) -> dict[str, Any]:
 
 
 def _find_receipt_keys(store: SealedStore) -> dict[str, list[str]]:
-    """Find out where each receipt is stored; return a list of etcd keys for each receipt id.
+    """Find out where each delivery receipt is stored; return a list of etcd keys for each receipt
+    id.
 
     A receipt can have a record of its own, or be part of a `DeliveryRecord`.
     """

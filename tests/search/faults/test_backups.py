@@ -33,7 +33,9 @@ HISTORY = (
     ("number", "mark", "is_right"),
     [(2, "b", True), (3, "c", True), (1, "a", False), (2, "a", False), (None, "", False)],
 )
-def test_backup_must_contain_writes_acknowledged_before_it_began(number, mark, is_right):
+def test_checker_requires_a_backup_to_contain_writes_acknowledged_before_it_began(
+    number, mark, is_right
+):
     assert is_linearizable([*HISTORY, *build_backup(number, mark).as_reads()]) is is_right
 
 
@@ -42,7 +44,9 @@ def test_checker_rejects_backup_containing_a_write_made_after_it_ended():
 
 
 @pytest.mark.parametrize(("number", "is_right"), [(90, True), (3, False), (91, False)])
-def test_restored_cluster_must_skip_the_numbers_of_lost_versions(number, is_right):
+def test_restored_cluster_must_not_reuse_version_numbers_assigned_after_the_backup(
+    number, is_right
+):
     history = [
         *build_backup(2, "b").as_initial_operations(20),
         build_operation("rotate", "d", number, 21, least=90),
@@ -51,7 +55,7 @@ def test_restored_cluster_must_skip_the_numbers_of_lost_versions(number, is_righ
 
 
 @pytest.mark.parametrize(("mark", "is_right"), [("b", True), ("c", False)])
-def test_restored_cluster_must_issue_the_value_from_its_backup(mark, is_right):
+def test_restored_cluster_must_deliver_the_secret_value_from_its_backup(mark, is_right):
     history = [
         *build_backup(2, "b").as_initial_operations(20),
         build_operation("issue", "", None, 21, value=mark),
@@ -59,7 +63,7 @@ def test_restored_cluster_must_issue_the_value_from_its_backup(mark, is_right):
     assert is_linearizable(history) is is_right
 
 
-def test_file_change_before_admission_or_loss_of_unrestored_value_is_reported():
+def test_checker_reports_secret_files_changed_or_removed_too_early_after_a_restore():
     changed = [FileChange(5.0, *PLACE, "b")]
     assert not list(check_held_files(changed, {"n1": 4.0}, set()))
     for admitted_at in ({"n1": 6.0}, {}):
@@ -69,7 +73,7 @@ def test_file_change_before_admission_or_loss_of_unrestored_value_is_reported():
     assert "no file, and had a value that the backup lacks" in fault
 
 
-def test_missing_or_extra_version_in_backup_lost_output_is_reported():
+def test_checker_reports_missing_or_extra_rows_in_the_list_of_versions_lost_by_a_restore():
     def faults(*versions):
         held = [{"node": "n1", "version": version, "services": ["v0"]} for version in versions]
         rows = [{"secret": "s0", "held": held}]

@@ -20,7 +20,7 @@ def build_set(credential: Credential, key_of: Credential | None = None) -> Certi
     return CertificateSet(credential.chain_pem, (key_of or credential).key_pem, ANCHOR)
 
 
-def test_certificate_check_reports_wrong_key_name_or_ca_and_empty_file() -> None:
+def test_certificate_check_reports_wrong_key_wrong_name_wrong_ca_and_empty_file() -> None:
     mine, renewed = (AUTHORITY.issue(Kind.SERVICE, "y0") for _ in range(2))
     assert build_set(mine).describe_problem("y0") == ""
     assert "another certificate's" in build_set(mine, renewed).describe_problem("y0")
@@ -30,7 +30,7 @@ def test_certificate_check_reports_wrong_key_name_or_ca_and_empty_file() -> None
     assert "not whole" in CertificateSet(b"", mine.key_pem, ANCHOR).describe_problem("y0")
 
 
-def test_is_current_is_false_for_an_expired_certificate() -> None:
+def test_expired_certificate_is_not_considered_current() -> None:
     assert build_set(AUTHORITY.issue(Kind.SERVICE, "y0")).is_current()
     expired = ClusterAuthority(TRUST_DOMAIN, ManualClock()).issue(Kind.SERVICE, "y0")
     assert not build_set(expired).is_current()
@@ -59,11 +59,10 @@ def test_observer_reports_valid_certificate_replaced_by_expired_certificate(tmp_
         assert len(observer.faults) == faults
 
 
-def test_missing_certificate_is_reported_only_on_node_that_must_keep_it(tmp_path: Path) -> None:
-    """A missing certificate is reported only on the node that always runs the service.
-
-    Even there, the certificate may be missing before its first delivery.
-    """
+def test_missing_certificate_is_reported_only_on_a_node_that_always_runs_the_service(
+    tmp_path: Path,
+):
+    """A certificate does not count as missing before its first delivery."""
     agents = [
         cast("Any", SimpleNamespace(name=name, mount=lambda _service, name=name: tmp_path / name))
         for name in ("n1", "n2")

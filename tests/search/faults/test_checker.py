@@ -52,7 +52,7 @@ def test_concurrent_rotations_are_ordered_by_their_version_numbers() -> None:
     assert not is_linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="y")])
 
 
-def test_write_of_unchanged_value_may_be_ordered_after_a_concurrent_write() -> None:
+def test_checker_may_order_a_no_op_write_after_a_concurrent_write() -> None:
     again = op(2, "assign", 2, 9, "a")
     history = [op(1, "assign", 0, 1, "a"), again, op(3, "assign", 3, 4, "b")]
     assert is_linearizable([*history, op(4, "read", 5, 6, result=0, value="a")])
@@ -82,7 +82,7 @@ def test_two_writes_with_the_same_version_number_are_not_linearizable() -> None:
     assert not is_linearizable(history)
 
 
-def test_lost_writes_lists_acknowledged_write_missing_from_final_read() -> None:
+def test_acknowledged_write_missing_from_the_final_read_is_reported_as_lost() -> None:
     lost = op(2, "rotate", 2, 3, "b", 2)
     assert find_lost_writes([CREATED, lost, op(3, "read", 6, 7, result=1, value="a")]) == [lost]
     assert find_lost_writes([CREATED, lost, op(3, "read", 6, 7, result=2, value="b")]) == []
@@ -99,14 +99,14 @@ def test_sequential_writes_with_decreasing_versions_are_not_linearizable() -> No
     assert not is_linearizable(history)
 
 
-def test_two_updates_expecting_the_same_spec_number_cannot_both_succeed() -> None:
+def test_two_compare_and_set_updates_of_the_same_service_version_cannot_both_succeed() -> None:
     first = op(2, "update", 2, 6, "b", 2, expected=1)
     assert not is_linearizable([CREATED, first, op(3, "update", 3, 7, "c", 2, expected=1)])
     refused = op(3, "update", 3, 7, "c", expected=1, error="stale_version")
     assert is_linearizable([CREATED, first, refused])
 
 
-def test_unjustified_stale_version_or_not_found_error_is_not_linearizable() -> None:
+def test_conflict_or_not_found_error_that_no_write_explains_is_not_linearizable() -> None:
     refused = op(2, "update", 2, 3, "b", expected=1, error="stale_version")
     assert not is_linearizable([CREATED, refused])
     gone = op(2, "rotate", 2, 3, "b", error="secret_not_found")
@@ -137,7 +137,7 @@ def test_read_after_rollback_must_return_the_previous_value() -> None:
     assert not is_linearizable([*history, op(4, "read", 6, 7, result=3, value="b")])
 
 
-def test_shrunk_history_ends_at_the_stale_read_and_drops_other_reads() -> None:
+def test_minimised_failing_history_ends_at_the_stale_read_and_omits_other_reads() -> None:
     chain = [CREATED, *(op(n, "rotate", n * 2, n * 2 + 1, f"v{n}", n) for n in range(2, 40))]
     reads = [
         op(100 + n, "read", n * 2 + 1.2, n * 2 + 1.4, result=n, value=f"v{n}") for n in range(2, 40)

@@ -57,7 +57,7 @@ def test_logged_etcd_changes_are_decrypted_in_revision_order() -> None:
     assert events[0][2][0][2] == to_plain(stored)
 
 
-def test_destroyed_key_epochs_are_recovered_from_logged_etcd_changes() -> None:
+def test_destroyed_encryption_keys_are_recovered_from_logged_etcd_changes() -> None:
     entropy = SeededEntropy(3)
     first, old_root = new_keyring(entropy), SecretBytes(entropy.token(32))
     present = first.with_new_epoch(entropy).without_epoch(1)
@@ -73,11 +73,8 @@ def test_destroyed_key_epochs_are_recovered_from_logged_etcd_changes() -> None:
     assert dict(found.epochs) == {**first.epochs, **present.epochs}
 
 
-def test_decrypted_history_names_elected_manager_and_manager_that_ran_duty() -> None:
-    """The decrypted history shows who was elected for the duties, and who performed them.
-
-    This must work even if an audit chain and its first record are created in the same revision.
-    """
+def test_decrypted_history_shows_which_manager_was_elected_and_which_ran_a_background_job() -> None:
+    """A job's manager is identified by its audit chain, even if that began in the same revision."""
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)
     head = ChainHead(ManagerId("i1"), "b", 0)

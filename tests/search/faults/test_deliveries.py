@@ -48,14 +48,16 @@ def test_file_check_reports_missing_corrupt_outdated_or_foreign_value(marks: lis
     assert any(word in fault for fault in check_marks(*marks))
 
 
-def test_file_check_reports_delivered_version_without_receipt() -> None:
+def test_file_check_reports_a_delivered_version_that_has_no_delivery_record() -> None:
     sights = [FileChange(1.0, "n1", "v0", "s0", "b")]
     faults = list(check_files(sights, VALUES, RECEIPTS[:1], {"id": "v0"}, (), None))
     assert faults == ["n1 v0/s0 at 1.00: version 2 of s0 has no receipt"]
 
 
 @pytest.mark.parametrize(("marks", "right"), [(["b", "a"], True), (["b", "a", "b"], False)])
-def test_file_may_return_to_an_earlier_version_only_if_the_store_did(marks: list[str], right: bool):
+def test_secret_file_may_return_to_an_earlier_version_only_after_a_rollback_in_the_store(
+    marks: list[str], right: bool
+):
     sights = [FileChange(float(at), "n1", "v0", "s0", mark) for at, mark in enumerate(marks)]
     wanted = [("s0", 1), ("s0", 2), ("s0", 1)]
     names = {"id": "v0"}
@@ -103,7 +105,7 @@ def test_delivery_check_reports_stale_out_of_order_or_incomplete_message(
     assert any(word in fault for fault in check_messages(*messages))
 
 
-def test_resync_snapshot_must_include_writes_acknowledged_before_the_request() -> None:
+def test_snapshot_requested_by_a_node_must_include_all_previously_acknowledged_writes() -> None:
     again = {**HELLO, "kind": "resync", "at": 13.0}
     stale = {**SNAPSHOT, "at": 14.0}
     assert check_messages(HELLO, SNAPSHOT, again, stale, end=7.0) == []
@@ -112,11 +114,11 @@ def test_resync_snapshot_must_include_writes_acknowledged_before_the_request() -
     assert faults == ["session 1 at 14.00: revision 8, but 9 was acknowledged before"]
 
 
-def test_snapshot_may_omit_write_acknowledged_after_the_session_began() -> None:
+def test_snapshot_sent_to_a_node_may_omit_a_write_acknowledged_after_the_node_connected() -> None:
     assert check_messages(HELLO, {**SNAPSHOT, "revision": 8}, end=6.0) == []
 
 
-def test_delivery_check_reports_value_sent_before_its_receipt_was_stored() -> None:
+def test_delivery_check_reports_a_value_sent_before_its_delivery_was_recorded() -> None:
     early = {**SNAPSHOT, "revision": 9}
     receipts = {("secret", 1, "id"): ["later", "again"]}
     faults = list(check_probe_messages([early], [], 0, receipts, {"later": 10, "again": 11}))
@@ -156,11 +158,11 @@ def check_receipt(
     return check_acknowledgements(store)
 
 
-def test_receipt_check_reports_delivery_that_node_never_acknowledged() -> None:
+def test_checker_reports_a_delivery_that_the_node_never_acknowledged() -> None:
     assert check_receipt() == ["agent-1 said nothing of version 2 of s0 for v0"]
 
 
-def test_receipt_check_passes_if_node_responded_or_left_the_cluster() -> None:
+def test_delivery_acknowledgement_check_passes_if_the_node_responded_or_left_the_cluster() -> None:
     assert check_receipt(acked=1) == check_receipt(dropped=1) == check_receipt(failed=1) == []
     assert check_receipt("n2") == check_receipt("n3") == []
 

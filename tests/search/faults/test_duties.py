@@ -1,4 +1,4 @@
-"""Tests the check that detects a manager that performs a duty without having been elected."""
+"""Tests the detection of a manager that runs a background job without having been elected."""
 
 from collections.abc import Sequence
 
@@ -28,18 +28,18 @@ def check_events(events: Sequence[Event]) -> list[str]:
     return list(check_duties(events, NAMES))
 
 
-def test_duty_check_accepts_writes_by_the_elected_manager() -> None:
+def test_checker_accepts_background_job_writes_by_the_elected_manager() -> None:
     events = [elect(1, "i1"), run_duty(2, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i2")]
     assert check_events(events) == []
     assert count_elections(events) == 2
 
 
-def test_duty_check_reports_write_by_a_formerly_elected_manager() -> None:
+def test_checker_reports_a_background_job_write_by_a_formerly_elected_manager() -> None:
     (fault,) = check_events([elect(1, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i1")])
     assert "m1 did rollout.update, and m2 held the duty" in fault
 
 
-def test_duty_check_reports_write_while_no_manager_is_elected() -> None:
+def test_checker_reports_a_background_job_write_while_no_manager_is_elected() -> None:
     (fault,) = check_events(
         [elect(1, "i1"), elect(3, ""), run_duty(4, "i1"), elect(5, "i1"), run_duty(6, "i1")]
     )

@@ -1,4 +1,4 @@
-"""Tests when a planted bug counts as found, depending on the result of its control run."""
+"""Tests when a planted bug counts as found, given the result of the same run without the bug."""
 
 import json
 from pathlib import Path
@@ -55,7 +55,7 @@ class FakeRunner:
         (PASSES, PASSES, False),
     ],
 )
-def test_planted_bug_is_found_only_if_control_run_does_not_explain_failure(
+def test_planted_bug_counts_as_found_only_if_a_run_without_it_does_not_fail_likewise(
     bug: Run, control: Run, found: bool
 ):
     planned = FakeRunner({("bug", FIRST): bug, ("", FIRST): control})
@@ -65,7 +65,7 @@ def test_planted_bug_is_found_only_if_control_run_does_not_explain_failure(
     assert result.to_json()["found"] is found
 
 
-def test_result_shows_broken_guarantee_rather_than_convergence_timeout() -> None:
+def test_planted_bug_report_prefers_a_violated_guarantee_to_a_convergence_timeout() -> None:
     planned = FakeRunner({("bug", FIRST): PROMISE, ("", FIRST): PASSES})
     result = Trials(planned, "c0ffee1").try_bug("bug", [FIRST])
     assert result.violation == "secret:s0 is not linearizable; so:"
@@ -84,7 +84,7 @@ def test_next_seed_is_tried_if_first_seed_does_not_find_the_planted_bug() -> Non
     assert "--seed 2" in result.options
 
 
-def test_control_run_starts_only_after_a_failure_and_is_cached() -> None:
+def test_bug_free_control_run_starts_only_after_a_failed_run_and_is_cached() -> None:
     names = ("one", "two", "three")
     ends = {(name, FIRST): PROMISE for name in names} | {
         ("", FIRST): PASSES,
@@ -105,7 +105,7 @@ def test_violations_are_parsed_from_run_output_and_classified() -> None:
     assert classify_violation("not converged: n1 lacks a file") is Weight.UNREST
 
 
-def test_recording_refuses_uncommitted_code_and_overwrites_earlier_result(
+def test_saving_mutant_results_overwrites_old_results_but_refuses_uncommitted_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recorded = tmp_path / "mutants.json"

@@ -107,7 +107,7 @@ def at(revision: int, kind: str, record_id: str, body: Body) -> Event:
     return (revision, 0.0, [(kind, record_id, body)])
 
 
-def test_receipt_is_accepted_after_rollout_reaches_the_canary_task() -> None:
+def test_checker_accepts_a_delivery_to_a_canary_task_that_the_rollout_has_reached() -> None:
     assert (
         check_events(HELD, at(6, "rollout", "r", AT_CANARY), at(7, "receipt", "x", receipt(2)))
         == []
@@ -115,7 +115,7 @@ def test_receipt_is_accepted_after_rollout_reaches_the_canary_task() -> None:
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
-def test_receipt_issued_before_rollout_reaches_the_task_is_reported(node: str) -> None:
+def test_checker_reports_a_delivery_to_a_task_that_the_rollout_has_not_reached(node: str) -> None:
     faults = check_events(
         HELD, at(6, "receipt", "x", receipt(2, node)), at(7, "rollout", "r", AT_CANARY)
     )
@@ -123,7 +123,7 @@ def test_receipt_issued_before_rollout_reaches_the_task_is_reported(node: str) -
     assert f"version 2 of db for web on {node} is issued" in fault
 
 
-def test_receipt_issued_to_an_evicted_node_is_reported() -> None:
+def test_checker_reports_a_delivery_to_an_evicted_node() -> None:
     gone = {"id": "n1", "name": "n1", "revoked_at": 9.0}
     issued = at(6, "receipt", "x", receipt(1))
     again = at(8, "receipt", "x", receipt(1, issued_at=2.0))
@@ -133,7 +133,7 @@ def test_receipt_issued_to_an_evicted_node_is_reported() -> None:
     assert "to a node that is evicted" in fault
 
 
-def test_receipt_in_the_same_transaction_as_node_eviction_is_accepted() -> None:
+def test_checker_accepts_a_delivery_recorded_in_the_same_transaction_as_the_nodes_eviction():
     gone = {"id": "n1", "name": "n1", "revoked_at": 9.0}
     merged: Event = (6, 0.0, [("receipt", "x", receipt(1)), ("node", "n1", gone)])
     assert check_events(merged) == []
@@ -162,7 +162,7 @@ def test_reactivation_of_a_retired_version_is_reported() -> None:
     assert "was retired and is active again" in fault
 
 
-def test_rollback_that_leaves_the_failed_version_primary_is_reported() -> None:
+def test_checker_reports_a_rollback_after_which_the_failed_version_is_still_current() -> None:
     back = secret(version(1, "primary"), version(2, "retired", 2))
     turned = ("rollout", "r", rollout("rolling_back"))
     assert check_events(HELD, (6, 0.0, [turned, ("secret", "s", back)])) == []
@@ -173,7 +173,7 @@ def test_rollback_that_leaves_the_failed_version_primary_is_reported() -> None:
 EXPOSED = secret(version(1, "active", 1) | {"exposed_at": 5.0}, version(2, "primary"))
 
 
-def test_only_an_operator_may_roll_back_to_an_exposed_version() -> None:
+def test_only_an_operator_may_roll_back_to_a_version_that_an_evicted_node_had() -> None:
     marked = at(6, "secret", "s", EXPOSED)
     back = secret(version(1, "primary") | {"exposed_at": 5.0}, version(2, "retired", 2))
 
@@ -187,7 +187,7 @@ def test_only_an_operator_may_roll_back_to_an_exposed_version() -> None:
     assert "returns by itself to version 1" in fault
 
 
-def test_rollout_paused_for_exposure_of_an_unexposed_version_is_reported() -> None:
+def test_checker_reports_a_rollout_paused_because_a_safe_version_was_treated_as_compromised():
     reason = "that would return to a version that an evicted node had"
     paused = at(7, "rollout", "r", rollout("paused", reason=reason))
     assert check_events(HELD, at(6, "secret", "s", EXPOSED), paused) == []
@@ -238,7 +238,7 @@ def check_snapshot(revision: int, *versions: int) -> list[str]:
 
 
 @pytest.mark.parametrize(("revision", "versions"), [(5, [1]), (7, [1, 2]), (9, [2]), (10, [7])])
-def test_snapshot_with_the_versions_that_the_store_assigns_is_accepted(
+def test_checker_accepts_a_node_snapshot_with_exactly_the_assigned_secret_versions(
     revision: int, versions: list[int]
 ):
     assert check_snapshot(revision, *versions) == []
@@ -252,7 +252,7 @@ def test_snapshot_with_the_versions_that_the_store_assigns_is_accepted(
         (7, [2], "1 files are missing"),
     ],
 )
-def test_snapshot_with_unreleased_retired_or_missing_version_is_reported(
+def test_checker_reports_a_node_snapshot_with_a_premature_retired_or_missing_version(
     revision: int, versions: list[int], word: str
 ) -> None:
     (fault,) = check_snapshot(revision, *versions)
@@ -271,7 +271,7 @@ def test_snapshot_with_unreleased_retired_or_missing_version_is_reported(
         ("snapshot", None, [1], "1 files are missing"),
     ],
 )
-def test_delta_may_keep_old_files_only_while_new_version_has_no_receipt(
+def test_update_sent_to_a_node_may_keep_old_files_only_until_the_new_delivery_is_recorded(
     kind: str, issued: Body | None, versions: list[int], word: str
 ) -> None:
     every = [
@@ -288,20 +288,20 @@ def test_delta_may_keep_old_files_only_while_new_version_has_no_receipt(
     assert [word in fault for fault in faults] == ([True] if word else [])
 
 
-def test_timeline_lists_expected_versions_of_current_and_previous_file() -> None:
+def test_timeline_predicts_the_versions_in_a_secrets_current_and_previous_value_files() -> None:
     every = [*INITIAL_EVENTS, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]
     timeline = Timeline.of(every)
     assert timeline.versions("n2", "web", "db") == [("db", 1), ("db", 2)]
     assert timeline.versions("n2", "web", "db.previous") == [("db", 1)]
 
 
-def test_live_version_on_evicted_node_must_be_marked_as_exposed() -> None:
+def test_unretired_secret_version_on_an_evicted_node_must_be_flagged_as_exposed() -> None:
     store: dict[str, Any] = {"evicted": ["n2"], "secret_names": {}, "unmarked": [["s", 2]]}
     assert list(check_exposure_marks(store, [("s", 2, "n1"), ("s", 1, "n2")])) == []
     assert len(list(check_exposure_marks(store, [("s", 2, "n2")]))) == 1
 
 
-def test_combined_watch_history_ends_at_the_first_revision_gap() -> None:
+def test_history_merged_from_etcd_watches_ends_at_the_first_missing_revision() -> None:
     start = WatchLog("a", [(2, ()), (9, ())], from_start=True)
     assert find_last_contiguous_revision([WatchLog("b", [(9, ()), (20, ())]), start]) == 20
     assert find_last_contiguous_revision([WatchLog("b", [(12, ()), (20, ())]), start]) == 9

@@ -1,4 +1,4 @@
-"""Performs a short fault run with three managers and a few types of faults.
+"""Performs a short fault-injection run with three managers and a few types of faults.
 
 `make faults` performs the full run, with every type of fault and the restore of a backup.
 """

@@ -1,4 +1,4 @@
-"""The fake third party's hook is idempotent, and `check_credentials` finds errors."""
+"""The fake rotation hook is idempotent, and `check_credentials` detects invalid credentials."""
 
 import base64
 import hashlib
@@ -46,7 +46,7 @@ def find_accepted_operation(base: Path) -> str:
     )
 
 
-def test_fake_hook_ignores_further_calls_for_an_operation_after_retire(tmp_path: Path) -> None:
+def test_fake_rotation_hook_ignores_calls_for_an_operation_after_its_retire_step(tmp_path: Path):
     set_up(tmp_path)
     operation = find_accepted_operation(tmp_path)
     assert set(load_hook_calls(tmp_path)[-1].accepted) == {OLD, NEW}
@@ -55,7 +55,7 @@ def test_fake_hook_ignores_further_calls_for_an_operation_after_retire(tmp_path:
         assert load_hook_calls(tmp_path)[-1].accepted == (NEW,)
 
 
-def test_fake_hook_ignores_prepare_after_rollback(tmp_path: Path) -> None:
+def test_fake_rotation_hook_ignores_a_prepare_call_that_arrives_after_rollback(tmp_path: Path):
     """The hook's `rollback` action succeeds even if `prepare` was never called."""
     set_up(tmp_path)
     assert call_hook(tmp_path, "unprepared", "rollback")
@@ -63,8 +63,9 @@ def test_fake_hook_ignores_prepare_after_rollback(tmp_path: Path) -> None:
     assert load_hook_calls(tmp_path)[-1].accepted == (OLD,)
 
 
-def test_fake_hook_keeps_old_credential_if_it_refuses_prepare(tmp_path: Path) -> None:
-    """The old credential stays valid even if the very first operation is refused."""
+def test_old_credential_stays_valid_if_the_fake_rotation_hook_refuses_to_prepare_a_new_one(
+    tmp_path: Path,
+):
     set_up(tmp_path)
     names = (f"operation-{number}" for number in range(1000))
     drawn = ((name, hashlib.sha256(f"{name}prepare".encode()).digest()[0]) for name in names)
@@ -90,7 +91,7 @@ def test_credential_check_reports_credential_issued_after_its_retirement() -> No
     assert "was accepted at no moment" in fault
 
 
-def test_version_made_primary_before_the_hook_prepared_it_is_reported() -> None:
+def test_checker_reports_a_version_activated_before_the_rotation_hook_prepared_it() -> None:
     for pushed in ((2, 0.5), (3, 9.0)):
         (fault,) = check_credentials(CALLS, [], [pushed])
         assert "was not prepared" in fault

@@ -1,6 +1,6 @@
-"""A fake third party, and the hook that changes its credentials.
+"""A fake external service (the third party), and the rotation hook that changes its credentials.
 
-The third party is just two files: the accepted credentials, and a log of hook calls. At first, it
+The service is just two files: the accepted credentials, and a log of hook calls. At first, it
 accepts only the secret's current value.
 
 The hook is a standalone program that imports nothing from this project. Repeating a call with the
@@ -75,7 +75,7 @@ REFUSED: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call of the hook, as recorded in the fake third party's log."""
+    """One call of the hook, as recorded in the fake external service's log."""
 
     at: float
     operation: str
@@ -100,14 +100,14 @@ class Issued:
 
 
 def hash_credential(value: bytes) -> str:
-    """Return the short SHA-256 digest that identifies a credential in the third party's files."""
+    """Return the short SHA-256 digest by which the fake external service knows a credential."""
     return hashlib.sha256(value).hexdigest()[:16]
 
 
 def set_up(base: Path) -> Path:
     """Write the hook program into `base/hooks`, and return that directory.
 
-    Also creates `base/party` for the fake third party's state and log.
+    Also creates `base/party` for the fake external service's state and log.
     """
     hooks, party = base / "hooks", base / "party"
     for directory in (hooks, party):
@@ -119,7 +119,7 @@ def set_up(base: Path) -> Path:
 
 
 def load_hook_calls(base: Path) -> list[Call]:
-    """Return all hook calls in the log of the fake third party under `base`."""
+    """Return all hook calls in the log of the fake external service under `base`."""
     log = base / "party" / "log"
     if not log.exists():
         return []

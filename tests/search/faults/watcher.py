@@ -8,8 +8,8 @@ behind can miss revisions that etcd has compacted. `segment` increases after eac
 SEALED gets the encrypted values, one line per revision: `[time, revision, [[key, base64 or null],
 ...]]`.
 
-The logs cover the store's records and the election for the duties. They leave out other
-bookkeeping, such as request ids.
+The logs cover the store's records and the election of the manager that runs background jobs. They
+leave out other bookkeeping, such as request ids.
 """
 
 import asyncio
@@ -75,7 +75,7 @@ async def follow(name: str, socket: Path, output: TextIO, sealed: SealedLog) -> 
 
 
 def _is_relevant(change: Change) -> bool:
-    """Return whether `change` affects a record, an audit record, or the election for the duties."""
+    """Return whether `change` affects a store record, an audit record, or a manager's election."""
     key = change.entry.key
     return len(key) != REQUEST_ID_SIZE and not key.startswith(OTHER_CAMPAIGNS)
 

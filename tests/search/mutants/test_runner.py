@@ -55,7 +55,7 @@ def test_same_seed_draws_same_mutants_and_another_seed_draws_others(mutants, see
     assert drawn != targets.draw(mutants, seed + 1, 100)
 
 
-def test_run_fails_with_six_surviving_mutants_unless_one_is_listed_harmless(
+def test_mutation_run_fails_if_more_than_five_mutants_survive_that_are_not_listed_harmless(
     mutants: list[Mutant],
 ) -> None:
     harmless = targets.load_harmless()
@@ -101,7 +101,7 @@ def test_mutant_is_killed_by_failing_test_or_timeout_and_otherwise_survives(tmp_
     ],
     ids=["fails", "is skipped", "is missing"],
 )
-def test_trial_is_refused_if_tests_fail_skip_or_are_missing_without_mutant(
+def test_mutation_run_is_refused_if_tests_fail_skip_or_are_missing_on_unmutated_code(
     tmp_path: Path, test: str
 ) -> None:
     with open_tiny_trial(tmp_path, test) as trial, pytest.raises(CannotJudge):

@@ -1,4 +1,4 @@
-"""Tries the mutants of one file, one after the other, in a copy of the checkout."""
+"""Runs the tests against each mutant of one source file, in a copy of the checkout."""
 
 import ast
 import contextlib
