@@ -40,7 +40,9 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
 
 @pytest.mark.needs_root
 def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
-    """All cases run in parallel within one test, so that their one-minute waits overlap."""
+    """Every exercise variant must run for a minute before it is graded, so one test runs them all
+    in parallel.
+    """
     free: Queue[LabSandbox] = Queue()
 
     def run(walk: Walk, variant: int, engine: str) -> list[str]:

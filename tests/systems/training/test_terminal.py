@@ -46,7 +46,7 @@ def build_start_command(place: LabSandbox, name: str) -> str:
     return shlex.join(place.command("task", name, "--no-page"))
 
 
-def test_solved_exercise_ends_with_the_commands_that_start_the_next(place, terminal) -> None:
+def test_solved_exercise_prints_the_commands_that_start_the_next_exercise(place, terminal) -> None:
     enter(terminal, build_start_command(place, FIRST.name), INSIDE)
     (place.root / "solution").write_text(FIRST.solution)
     *_, verdict, advice = enter(terminal, f"bash {place.root}/solution; check", INSIDE).splitlines()
@@ -66,7 +66,9 @@ def test_solved_exercise_ends_with_the_commands_that_start_the_next(place, termi
     ("victim", "job"),
     [("lab", ""), ("lab", "stty -echo; echo $((6 * 7)); sleep 999"), ("shell", "")],
 )
-def test_terminal_is_restored_after_a_kill(place, terminal, victim: str, job: str) -> None:
+def test_terminal_settings_are_restored_after_an_exercise_is_killed(
+    place, terminal, victim: str, job: str
+):
     def read_settings() -> str:
         return enter(terminal, "stty -g", OUTSIDE).split()[-1]
 

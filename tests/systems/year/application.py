@@ -20,13 +20,18 @@ class Attempt(NamedTuple):
     """The role that the password belongs to, or the error."""
 
     def is_excused_by(self, down_s, up_s):
-        """Return whether an outage explains this failure. A refused password is never excused."""
+        """Return whether an outage from `down_s` to `up_s` explains this failed attempt. No outage
+        explains a refused password.
+        """
         is_cut_off = re.search("timeout expired|Network is unreachable", self.result)
         return self.end_s > down_s and self.start_s < up_s and (self.kind == "get" or is_cut_off)
 
 
 class Application:
-    """Runs application.sh on a machine. With `restarted`, the password is in its environment."""
+    """A sample application that keeps logging in to a database from a test machine.
+
+    With `restarted`, it reads the password from its environment and restarts at each rotation.
+    """
 
     def __init__(self, machine, *, restarted=False):
         self.machine, self._restarted = machine, restarted
@@ -61,7 +66,9 @@ class Application:
         self._since_s = time.time()
 
     def check_attempts(self):
-        """Assert that no attempt failed unexpectedly since the last call; return their number."""
+        """Assert that the application had no unexpected login or read failure since the last check,
+        and return the number of attempts checked.
+        """
         attempts = self._read(self._since_s)
         outages = {"get": self._read_agent_outage(), "login": self.machine.moved_s}
         failures = [

@@ -86,7 +86,7 @@ class Owner:
         time.sleep(2)
 
     def type(self, machine, command):
-        """Type a command at a terminal, and answer setup's question; return what it printed."""
+        """Run a command on a terminal, reply to any setup prompt, and return the output."""
         self.typed.append(command)
         done = machine.run(f"script -qec {shlex.quote(command)} /dev/null", b"systemd\n")
         output = re.sub(r"\r|\x1b\[J", "", done.stdout.decode()).removeprefix("systemd\n")
@@ -130,7 +130,9 @@ class Owner:
         self.configure_manager(machine, 'hook_directory = "/etc/strongroom/hooks"')
 
     def deploy(self):
-        """Give the first machine its hook, secret and application, as the manual says."""
+        """Set up a rotation hook, a database password and a sample application on the
+        administrator's machine, with commands from the manual.
+        """
         self.install_hook(self.desk)
         for command in read_page_commands("hooks#use-a-hook")[:2]:
             self.desk.ok(command)

@@ -28,7 +28,9 @@ def download_newest(directory, python=None):
 
 
 def download_locked(directory, commit):
-    """Download the versions in a release's lock: its caps may exclude the newest ones."""
+    """Download the dependency versions locked at `commit`, because an old release may not allow the
+    newest versions.
+    """
     lock = git("show", f"{commit}:requirements.lock").decode()
     _download(directory, ["--no-deps", *re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)])
 

@@ -24,7 +24,7 @@ def the_way_back(owner):
     assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
 
 
-def test_downgrade_fails_no_login_and_keeps_rotations_since_the_upgrade():
+def test_downgrade_causes_no_failed_login_and_keeps_rotated_passwords():
     with new_owner() as owner:
         owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES[EARLIER]), SETUP)
         owner.deploy()

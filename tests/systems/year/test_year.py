@@ -1,7 +1,8 @@
 """An installation survives a year's upgrades, restarts, address changes and restores.
 
-After an event, the owner types only what the product printed, or the page that it named. Planned
-work follows the manual. `EVENTS="a_new_address" make part-year` runs some events alone.
+After an incident, the simulated administrator runs only commands that Strongroom printed or that
+are on a manual page it pointed to. Planned work follows the manual. To run selected events only:
+`EVENTS="a_new_address" make part-year`.
 """
 
 import os
@@ -54,7 +55,9 @@ def a_restart_of_the_agents(owner):
 
 
 def a_rotation_by_hook(owner):
-    """Rotate the password. Every event is followed by a rotation, so this tests two in a row."""
+    """Rotate the database password. The test rotates it again after each simulated event, so this
+    event covers two rotations in a row.
+    """
     owner.type(owner.desk, read_page_commands("hooks#use-a-hook")[2])
 
 
@@ -227,8 +230,10 @@ def test_installation_survives_a_year_of_upgrades_outages_and_restores():
             assert len(owner.typed) <= YEAR[event], owner.typed
 
 
-def test_an_installation_of_0_7_0_is_upgraded():
-    """The year-long test upgrades only from 0.4.0, which has older units and an older format."""
+def test_installation_of_release_0_7_0_keeps_working_after_an_upgrade():
+    """Release 0.7.0 needs its own upgrade test: the simulation of a whole year starts from 0.4.0,
+    whose systemd units and store format are older.
+    """
 
     def an_upgrade_from_0_7_0(owner):
         an_upgrade(owner, "0.7.0")
@@ -240,7 +245,9 @@ def test_an_installation_of_0_7_0_is_upgraded():
 
 
 def test_restore_after_losing_all_nodes_ends_with_a_working_password():
-    """Unlike in the year-long test, no surviving node can report the rotations since the backup."""
+    """When all nodes are lost, none can tell the restored cluster which passwords were rotated
+    after the backup.
+    """
 
     def a_backup(owner):
         owner.desk.ok("strongroom backup create last.backup")

@@ -19,7 +19,7 @@ def test_manager_address_defaults_to_port_7443(tmp_path: Path) -> None:
     assert config == load(Overrides(managers=("10.0.0.1:7443", "m2:1"), run_dir=Path("/r")))
 
 
-def test_keep_alive_flags_replace_the_list_of_the_file(tmp_path):
+def test_keep_alive_flags_override_the_keep_alive_list_in_the_config_file(tmp_path):
     assert load_config(tmp_path, 'keep_alive = ["web", "db"]').keep_alive == ("web", "db")
     assert load(Overrides(keep_alive=("api",)), tmp_path / "agent.toml").keep_alive == ("api",)
 
@@ -37,6 +37,6 @@ def test_keep_alive_flags_replace_the_list_of_the_file(tmp_path):
         ("run_dir = x", "line 1"),
     ],
 )
-def test_config_error_names_invalid_setting(tmp_path: Path, content: str, message: str) -> None:
+def test_config_error_says_which_setting_is_invalid(tmp_path: Path, content: str, message: str):
     with pytest.raises(InvalidRequest, match=message):
         load_config(tmp_path, content)

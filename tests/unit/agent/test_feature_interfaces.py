@@ -1,4 +1,6 @@
-"""An agent without an optional feature refuses its settings, and wipes secrets the feature left."""
+"""An agent that lacks an optional feature refuses that feature's settings, and wipes any secrets
+that the feature wrote earlier.
+"""
 
 import socket
 from dataclasses import replace
@@ -25,7 +27,7 @@ __all__ = ["config", "manager"]  # fixtures
 
 
 @pytest.mark.parametrize("setting", ["docker_plugin", "metrics_listen"])
-def test_setting_of_a_missing_feature_is_refused(tmp_path, setting):
+def test_agent_refuses_a_setting_for_an_optional_feature_that_it_lacks(tmp_path, setting):
     value = {"docker_plugin": tmp_path / "plugin.sock", "metrics_listen": "127.0.0.1:1"}[setting]
     plain = AgentConfig(tmp_path, tmp_path, engine_socket=tmp_path / "engine.sock")
     Agent(plain, Clock(), Entropy(), features=Features())
@@ -52,7 +54,9 @@ async def test_existing_volumes_are_wiped_if_agent_lacks_volume_plugin_feature(c
 
 
 @pytest.mark.needs_root
-async def test_existing_volumes_are_updated_if_plugin_is_only_turned_off(config, manager):
+async def test_existing_volumes_are_still_updated_if_volume_plugin_is_installed_but_disabled(
+    config, manager
+):
     async with run_agent(config):
         path = await mount_volume(config)
     await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
@@ -61,7 +65,9 @@ async def test_existing_volumes_are_updated_if_plugin_is_only_turned_off(config,
 
 
 @pytest.mark.needs_root
-async def test_log_request_is_refused_without_the_feature(config, manager):
+async def test_request_for_service_logs_is_refused_if_the_agent_lacks_the_logs_feature(
+    config, manager
+):
     manager.logs = []
     async with run_agent(replace(config, docker_plugin=None), features=Features()):
         await poll_until(lambda: manager.acks)

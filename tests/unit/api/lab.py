@@ -164,7 +164,7 @@ class ApiLab:
         return await send_request(self.join_api, method, target, _encode_body(body))
 
     async def join_node(self, name: str) -> Caller:
-        """Join a node and return it as a caller."""
+        """Join a new node to the cluster, and return the identity with which it calls the API."""
         node_id = await self.control.join(name)
         stored = self.store.view.nodes.get(node_id)
         assert stored is not None

@@ -1,4 +1,6 @@
-"""Every request passes FastAPI: its guards, its validation and our error handlers."""
+"""Every API request goes through FastAPI's middleware and validation, and through Strongroom's
+error handlers.
+"""
 
 import asyncio
 import re
@@ -36,20 +38,22 @@ async def request_all_routes(app: FastAPI) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
-def test_operations_use_fastapis_own_route_class(listener: str) -> None:
-    """A subclass would depend on FastAPI's internals, and could skip its dependencies."""
+def test_api_routes_use_the_standard_fastapi_route_class(listener: str) -> None:
+    """A custom route class would depend on FastAPI's internals, and could skip a route's injected
+    dependencies.
+    """
     routes = build_mocked_applications()[listener].routes
     assert {type(route) for route in routes if operation_of(route)} == {APIRoute}
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
-async def test_denying_middleware_stops_every_route(listener: str) -> None:
+async def test_no_route_bypasses_a_middleware_that_denies_all_requests(listener: str) -> None:
     app = build_mocked_applications()[listener]
     app.add_middleware(lambda _app: json_response({}, 403))
     assert set((await request_all_routes(app)).values()) == {403}
 
 
-async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
+async def test_head_requests_are_served_only_on_routes_that_declare_the_method(lab: ApiLab) -> None:
     refused = await lab.request("HEAD", "/v1/secrets")
     assert refused.status == 405
     assert refused.headers.get("allow") == "GET, POST"

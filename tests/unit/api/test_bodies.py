@@ -30,7 +30,9 @@ class Draft(Body):
         (b'{"s3cret": 1}', "has an unknown field; see Draft under `Bodies` in docs/reference/api"),
     ],
 )
-def test_invalid_body_error_names_field_and_limit_but_not_value(body: bytes, expected: str) -> None:
+def test_error_for_invalid_body_includes_the_field_and_its_limit_but_not_the_value(
+    body: bytes, expected: str
+):
     with pytest.raises(InvalidRequest, match=expected) as refused:
         decode_body(body, Draft)
     assert "s3cret" not in refused.value.message

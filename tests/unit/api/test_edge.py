@@ -29,7 +29,7 @@ async def test_write_response_carries_the_store_revision(lab: ApiLab) -> None:
     assert created.body["revision"] == created.revision
 
 
-async def test_reader_that_saw_a_write_finds_it_on_another_manager(
+async def test_client_that_saw_a_write_on_one_manager_also_sees_it_on_another(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
     other = ApiLab(stores, await stores.open("m2", "b2"))
@@ -40,7 +40,7 @@ async def test_reader_that_saw_a_write_finds_it_on_another_manager(
         assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
-async def test_revision_from_a_409_makes_another_manager_catch_up(
+async def test_manager_catches_up_to_the_revision_in_another_managers_409_response(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
     """A caller who learns that a name is taken must find that secret on every manager."""
@@ -83,7 +83,7 @@ async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> N
 @pytest.mark.parametrize(
     ("counter", "status"), [(0, 200), (2, 503)], ids=["older life", "later life"]
 )
-async def test_revision_is_accepted_from_older_but_not_newer_store_incarnation(
+async def test_revision_from_before_a_restore_is_accepted_but_not_from_an_unknown_later_restore(
     lab: ApiLab, counter: int, status: int
 ) -> None:
     headers = {"strongroom-revision": f"{counter}.other.999999"}
@@ -203,7 +203,9 @@ async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: 
 
 
 @pytest.mark.control("T-73", without="cluster/api/edge.py::LocalEdge")
-async def test_local_root_cannot_evict_a_node_without_the_local_edge(lab: ApiLab) -> None:
+async def test_evicting_a_node_without_a_client_certificate_works_only_on_the_local_admin_api(
+    lab: ApiLab,
+):
     await lab.join_node("n1")
 
     async def evicts(edge: type[Edge]) -> bool:

@@ -12,7 +12,7 @@ from tests.unit.api.lab import ApiLab
 
 @pytest.mark.parametrize("awaited", ["rollout", "rotation"])
 @pytest.mark.parametrize(("ended", "status"), [("grant", 403), ("operator", 401)])
-async def test_long_poll_fails_when_its_grant_or_operator_is_removed(
+async def test_long_poll_fails_when_the_calling_operator_or_their_access_grant_is_removed(
     lab: ApiLab, awaited, ended, status
 ) -> None:
     control, red = lab.control, {"team": "red"}

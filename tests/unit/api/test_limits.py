@@ -179,7 +179,7 @@ async def test_caller_over_a_limit_is_logged_once_with_the_reason(
     assert events[0]["reason"] == reason
 
 
-async def test_concurrency_refusal_logs_only_callers_who_used_up_their_share() -> None:
+async def test_concurrency_limit_logs_only_refused_callers_who_used_up_their_own_slots() -> None:
     limited = LimitedApp(concurrency=4)
     limited.go_on.clear()
     with structlog.testing.capture_logs() as events:
@@ -210,7 +210,7 @@ async def count_admitted(limited: LimitedApp, requests: Iterable[Mapping[str, An
 
 
 @pytest.mark.threat("T-72")
-async def test_certificates_of_one_identity_share_its_limits() -> None:
+async def test_all_certificates_of_one_identity_count_toward_the_same_request_limits() -> None:
 
     def requests(count: int, kind: str = "http") -> list[dict[str, Any]]:
         return [{"as_": "node/n1", "certificate": f"c{n}", "kind": kind} for n in range(count)]
@@ -227,7 +227,9 @@ async def test_certificates_of_one_identity_share_its_limits() -> None:
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("body", ["comes", "does not come"])
 async def test_nodes_cannot_take_request_slots_reserved_for_operators(body: str) -> None:
-    """A single operator cannot take all the reserved slots either."""
+    """Some request slots are reserved for operators. Neither nodes nor any single operator can fill
+    them all.
+    """
     limited = LimitedApp(concurrency=16, reserved=8)
     (limited.go_on if body == "comes" else limited.sent).clear()
     nodes = [{"as_": f"node/n{n % 50}", "length": b"3", "body": b"abc"} for n in range(500)]
@@ -414,7 +416,7 @@ async def test_websocket_query_with_too_many_parameters_is_refused_unparsed() ->
 
 
 @pytest.mark.parametrize("path", ["/takes", "/whole"])
-async def test_every_parameter_up_to_the_limit_is_read(path: str) -> None:
+async def test_all_query_parameters_are_parsed_if_their_number_is_within_the_limit(path: str):
     for parameters in (1, 255, QUERY_PARAMETERS):
         response, _ = await profile_request(build_query_app(), path, parameters)
         assert response.content == str(parameters).encode()

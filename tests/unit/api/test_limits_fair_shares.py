@@ -36,7 +36,9 @@ async def respond(scope: Scope, receive: Receive, send: Send) -> None:
 
 @dataclass
 class LimitedListener:
-    """A listener for 8 requests and 16 connections, with a quarter reserved for operators."""
+    """A listener that allows 8 concurrent requests and 16 connections, and reserves a quarter of
+    each for operators.
+    """
 
     authority: ClusterAuthority
     running: RunningListener
@@ -111,10 +113,12 @@ def test_flood_by_nodes_and_an_operator_does_not_block_another_operator(
 
 
 @pytest.mark.control("T-72", without="cluster/control/fair_slots.py::FairSlots")
-def test_node_flood_blocks_operators_if_fair_shares_are_disabled(
+def test_request_flood_from_a_node_blocks_operators_if_per_caller_limits_are_disabled(
     listener: LimitedListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The patch hands out the same number of slots, but first come, first served."""
+    """Shows that a total limit is not enough: if the same number of slots is given out first come,
+    first served, a node can fill them all.
+    """
 
     def take(places: FairSlots, who: str, *, preferred: bool = False) -> bool:
         if places._together == places.total:

@@ -119,7 +119,7 @@ async def test_full_listener_drops_the_oldest_handshake_of_the_busiest_address()
         assert loop.refused == 1
 
 
-async def test_full_listener_drops_no_handshake_for_an_equally_busy_address() -> None:
+async def test_full_listener_does_not_drop_a_handshake_to_make_room_for_an_equally_busy_address():
     async with run_accept_loop(HandshakeLimits(per_address=2, together=2)) as (
         loop,
         port,
@@ -168,7 +168,7 @@ def test_ipv6_addresses_of_one_network_count_as_one_address() -> None:
 
 
 @pytest.mark.control("T-46", without="cluster/api/listener.py::AcceptLoop")
-async def test_address_opens_excess_handshakes_if_the_limits_are_lifted() -> None:
+async def test_one_address_can_exceed_its_handshake_quota_if_limits_are_disabled() -> None:
     async def fourth_is_closed(limits: HandshakeLimits) -> bool:
         async with run_accept_loop(limits) as (_loop, port, _authority):
             for _ in range(3):

@@ -45,7 +45,7 @@ async def count_body(scope: Scope, receive: Receive, send: Send) -> None:
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def server(request: pytest.FixtureRequest) -> Iterator[RunningListener]:
-    """A listener with the shipped limits."""
+    """A running API listener with the default production limits."""
     assert module.HEAD_TIMEOUT_S <= 10
     assert module.BODY_TIMEOUT_S <= 15
     factory: LoopFactory = request.param
@@ -131,7 +131,9 @@ def test_oversized_request_headers_close_the_connection(
 def test_invalid_websocket_upgrade_gets_a_response_and_is_closed(
     server: RunningListener, more: bytes
 ) -> None:
-    """No timeout would close a connection that the WebSocket parser rejected after its headers."""
+    """If the WebSocket parser rejects a request whose headers are complete, no timeout applies any
+    more, so the listener must close the connection itself.
+    """
     path = b"/" + b"a" * (0 if more else 9_000)
     head = b"GET " + path + b" HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
     with connect(server) as client:
@@ -182,7 +184,7 @@ def test_connections_per_peer_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.threat("T-46")
-def test_anonymous_connection_limit_evicts_from_the_busiest_address(
+def test_listener_full_of_anonymous_connections_drops_one_from_the_busiest_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A new address always gets a connection, however many addresses flood the listener."""

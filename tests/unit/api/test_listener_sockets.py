@@ -1,4 +1,6 @@
-"""A manager's sockets: one that is in use is refused, and long paths work."""
+"""Tests how a manager binds its sockets: it refuses a socket that is in use, and supports long
+paths.
+"""
 
 import socket
 from pathlib import Path
@@ -10,7 +12,7 @@ from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import Conflict, Unavailable
 
 
-def test_second_manager_does_not_take_the_socket_of_the_first(tmp_path: Path) -> None:
+def test_second_manager_does_not_replace_the_socket_of_a_running_manager(tmp_path: Path) -> None:
     path = tmp_path / "admin.sock"
     with bind_admin(path) as first:
         first.listen()
@@ -27,8 +29,10 @@ def test_admin_socket_is_closed_to_other_users(tmp_path: Path) -> None:
         assert (tmp_path / "admin.sock").stat().st_mode & 0o777 == 0o600
 
 
-def test_run_directory_may_have_a_long_path(tmp_path: Path) -> None:
-    """The address of a Unix socket is limited to 108 bytes."""
+def test_manager_can_bind_sockets_in_a_directory_with_a_long_path(tmp_path: Path) -> None:
+    """A Unix socket's address is limited to 108 bytes, but the path of the manager's runtime
+    directory may be longer.
+    """
     directory = tmp_path / ("d" * 120)
     directory.mkdir()
     with bind_admin(directory / "admin.sock") as bound:

@@ -176,7 +176,7 @@ def test_asgi_scope_without_a_caller_object_yields_no_caller() -> None:
     assert caller_of({"state": {"strongroom.caller": "spiffe://lab.test/operator/root"}}) is None
 
 
-def test_registry_counts_only_open_connections(
+def test_connection_registry_counts_only_open_connections(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     who = cluster.issue(Kind.NODE)
@@ -225,7 +225,7 @@ def test_closed_connections_are_freed_without_the_garbage_collector(
         gc.enable()
 
 
-def test_registry_closes_all_connections_of_one_identity_and_no_others(
+def test_disconnecting_an_identity_closes_all_its_connections_and_no_others(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     """The identity's connections are closed even if they use different certificates."""
@@ -281,7 +281,7 @@ def test_connection_is_closed_when_its_certificate_expires(
         assert fetch_identity_over(staying) == "spiffe://lab.test/node/long"
 
 
-def test_certificate_that_our_clock_finds_expired_is_refused(
+def test_client_certificate_is_refused_if_expired_by_the_managers_clock(
     cluster: ClusterAuthority, loop_factory: LoopFactory
 ) -> None:
     manager, node = cluster.issue(Kind.MANAGER), cluster.issue(Kind.NODE)
@@ -298,10 +298,12 @@ def test_certificate_that_our_clock_finds_expired_is_refused(
         fetch_identity_over(websocket)
 
 
-def test_id_of_another_trust_domain_is_refused(
+def test_client_certificate_from_another_trust_domain_is_refused(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """As a control, the same forged certificate is accepted with the cluster's trust domain."""
+    """To show that the trust domain causes the refusal, a certificate that differs only in having
+    the cluster's trust domain is accepted.
+    """
     with open_websocket(cluster, server, cluster.forge(["spiffe://lab.test/node/x"])) as known:
         assert fetch_identity_over(known) == "spiffe://lab.test/node/x"
     alien = cluster.forge(["spiffe://other.test/node/x"])
@@ -320,7 +322,9 @@ def has_more_failed_handshakes(server: RunningListener, before: int) -> bool:
 def test_failed_tls_handshakes_are_counted(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """The cases are no certificate, a certificate from another CA, and no TLS at all."""
+    """A handshake counts as failed if the client has no certificate, has one from another CA, or
+    does not speak TLS.
+    """
     assert (
         fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"))
         == "spiffe://lab.test/node/n1"
@@ -340,7 +344,7 @@ def test_failed_tls_handshakes_are_counted(
 
 
 @pytest.mark.control("T-10", without="cluster/api/peer.py::ConnectionRegistry")
-def test_connection_outlives_revocation_if_the_registry_does_not_close_it(
+def test_open_connection_survives_revocation_of_its_caller_unless_explicitly_closed(
     cluster: ClusterAuthority, server: RunningListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thief = cluster.issue(Kind.NODE, "thief")

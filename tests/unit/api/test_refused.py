@@ -39,7 +39,7 @@ def captured() -> Iterator[CapturedLog]:
         yield CapturedLog(events)
 
 
-def test_limited_caller_is_logged_with_address_and_reason(captured: CapturedLog) -> None:
+def test_throttled_caller_is_logged_with_address_and_reason(captured: CapturedLog) -> None:
     captured.note_refusal("ada", Refused.SESSIONS, "10.0.0.9")
     assert captured.events == [
         {
@@ -50,7 +50,7 @@ def test_limited_caller_is_logged_with_address_and_reason(captured: CapturedLog)
     ]  # fmt: skip
 
 
-def test_limited_caller_is_logged_once_a_minute_whatever_the_reason(captured: CapturedLog) -> None:
+def test_throttled_caller_is_logged_once_a_minute_whatever_the_reason(captured: CapturedLog):
     for _ in range(100):
         captured.note_refusal("ada")
         captured.note_refusal("bob", Refused.SESSIONS)
@@ -64,20 +64,22 @@ def test_limited_caller_is_logged_once_a_minute_whatever_the_reason(captured: Ca
     assert captured.names == ["ada", "bob", "ada"]
 
 
-def test_continuously_limited_caller_is_logged_again_each_minute(captured: CapturedLog) -> None:
+def test_continuously_throttled_caller_is_logged_again_each_minute(captured: CapturedLog) -> None:
     for _ in range(180):
         captured.note_refusal("ada")
         captured.clock.advance(1.0)
     assert captured.names == ["ada"] * 3
 
 
-def test_anonymous_callers_are_not_logged(captured: CapturedLog) -> None:
+def test_throttled_anonymous_callers_are_not_logged(captured: CapturedLog) -> None:
     captured.note_refusal("")
     assert captured.events == []
 
 
 def test_number_of_logged_callers_per_minute_is_bounded(captured: CapturedLog) -> None:
-    """A full table evicts no caller early, because that caller would then be logged repeatedly."""
+    """Recently logged callers are remembered in a table of limited size. A full table evicts none
+    early, because an evicted caller would be logged repeatedly.
+    """
     for _ in range(2):
         for number in range(MAX_LOGGED_CALLERS + 100):
             captured.note_refusal(f"o{number}")

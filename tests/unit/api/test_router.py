@@ -8,7 +8,7 @@ from tests.harness.documentation.api_schema import validate_response
 from tests.unit.api.lab import ApiLab
 
 
-def test_handler_with_another_default_or_path_parameter_is_refused() -> None:
+def test_handler_is_refused_if_its_defaults_or_path_parameters_differ_from_the_declared_api():
     async def other_default(context, name, *, keep_services=True) -> None: ...
     async def other_name(context, team, *, keep_services=False) -> None: ...
 

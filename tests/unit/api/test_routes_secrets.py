@@ -24,7 +24,7 @@ async def request_value(
     return await send_request(lab.api, "POST", "/v1/issue", body, caller=caller)
 
 
-async def test_nothing_is_issued_without_an_envelope_key(lab: ApiLab) -> None:
+async def test_node_gets_no_secret_without_a_key_to_encrypt_it_to(lab: ApiLab) -> None:
     await lab.control.create_secret("db", VALUE)
     await lab.control.create_service("red", "db")
     caller = await lab.join_node("one")
@@ -70,7 +70,9 @@ async def test_multipart_form_is_refused_as_a_value(lab: ApiLab, target: str) ->
     assert (await lab.request("POST", target, b"pw", headers=headers)).status in {200, 201}
 
 
-async def test_issued_value_is_sealed_to_the_callers_key_with_its_version(lab: ApiLab) -> None:
+async def test_delivered_secret_is_encrypted_to_the_callers_key_and_carries_its_version(
+    lab: ApiLab,
+):
     await lab.control.create_secret("db", VALUE)
     await lab.control.create_service("red", "db")
     caller = await lab.join_node("one")
@@ -85,7 +87,7 @@ async def test_issued_value_is_sealed_to_the_callers_key_with_its_version(lab: A
     assert response.headers["content-type"] == "application/octet-stream"
 
 
-async def test_issue_refuses_unassigned_and_missing_secrets_identically(lab: ApiLab) -> None:
+async def test_node_gets_the_same_refusal_for_unassigned_and_missing_secrets(lab: ApiLab) -> None:
     await lab.control.create_secret("db", VALUE)
     before = [
         await request_value(lab, "red", "db", await lab.join_node("one")),
@@ -96,7 +98,7 @@ async def test_issue_refuses_unassigned_and_missing_secrets_identically(lab: Api
     }
 
 
-async def test_operator_cannot_fetch_a_value_from_the_issue_route(lab: ApiLab) -> None:
+async def test_operator_cannot_fetch_a_secret_from_the_route_that_delivers_to_nodes(lab: ApiLab):
     response = await lab.request("POST", "/v1/issue", IssueCaller("ada").build_request("red", "db"))
     assert response.status == 403
 
@@ -147,7 +149,7 @@ async def test_rollout_long_poll_returns_when_the_rollout_finishes(lab: ApiLab) 
         assert (await waiting).body["done"] is True
 
 
-async def test_wait_for_a_rollout_is_bounded(lab: ApiLab) -> None:
+async def test_long_poll_for_a_rollout_has_a_maximum_wait(lab: ApiLab) -> None:
     created = await lab.request(
         "POST", "/v1/services", {"name": "red", "uid": 20_001, "references": []}
     )

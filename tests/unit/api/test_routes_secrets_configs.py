@@ -30,7 +30,7 @@ async def test_config_content_can_be_read_back(lab: ApiLab) -> None:
     assert "data" not in shown.body
 
 
-async def test_a_config_is_labelled_and_removed(lab: ApiLab) -> None:
+async def test_config_can_be_labelled_and_removed(lab: ApiLab) -> None:
     await create_config(lab)
     change = {"add": {"tier": "web"}, "remove": ["team"]}
     labelled = await lab.request("PATCH", "/v1/configs/plain/labels", change)

@@ -72,7 +72,9 @@ async def test_limit_and_after_paginate_services_and_nodes(lab: ApiLab) -> None:
 @pytest.mark.threat("T-47")
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
 async def test_pagination_reveals_no_names_of_another_team(team_lab: ApiLab, kind: str) -> None:
-    """Neither the entries, `next`, nor the result for `after` reveals another team's names."""
+    """Neither a page's entries, its `next` cursor, nor the effect of the `after` parameter reveals
+    the names of another team's objects.
+    """
     reader = "red-dan"
     for limit in range(1, 8):
         after, found = "", list[str]()

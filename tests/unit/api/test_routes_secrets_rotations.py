@@ -34,7 +34,9 @@ async def test_generated_value_is_not_in_any_response(lab: ApiLab) -> None:
 
 @pytest.fixture
 def generated_sizes(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The sizes of the generated passwords, recognised as random draws of `LONG` bytes or more."""
+    """A list that records the size of each generated password. Any request for at least `LONG`
+    random bytes counts as a password.
+    """
     sizes: list[int] = []
     entropy = lab.control.entropy
     token = entropy.token
@@ -67,7 +69,9 @@ async def test_refused_request_generates_no_value(
     fields: dict[str, object],
     status: int,
 ) -> None:
-    """Generating an RSA key is expensive, so refused requests would allow a cheap attack."""
+    """Generating an RSA key is expensive. Doing so for a request that is then refused would allow a
+    cheap denial of service.
+    """
     await lab.control.create_secret("taken")
     body = {"generator": "password", "length": LONG, **fields}
     response = await lab.request("POST", f"/v1/secrets/{name}/generated", body, as_=as_)

@@ -8,7 +8,9 @@ from tests.unit.api.lab import ApiLab
 
 @pytest.fixture
 async def team_lab(lab: ApiLab) -> ApiLab:
-    """Two removed services of team blue, and a deployer of team red."""
+    """A test API with two removed services of team blue, and an operator who has the deployer role
+    in team red.
+    """
     red = OperatorRecord(
         id="rose", role=OperatorRole.DEPLOYER, labels={"team": "red"}, created_at=0.0,
         serials=("1",), not_after=9e9,
@@ -20,7 +22,9 @@ async def team_lab(lab: ApiLab) -> ApiLab:
     return lab
 
 
-async def test_names_of_removed_services_can_be_listed_and_released(team_lab: ApiLab) -> None:
+async def test_reserved_names_of_removed_services_can_be_listed_and_freed_for_reuse(
+    team_lab: ApiLab,
+):
     page = (await team_lab.request("GET", "/v1/service-names?limit=1")).body
     assert [entry["name"] for entry in page["names"]] == ["api"]
     assert page["next"] == "api"
@@ -44,7 +48,7 @@ async def test_reserved_service_names_are_hidden_from_other_teams(team_lab: ApiL
     assert refused[0].body == refused[1].body
 
 
-async def test_removal_with_keep_name_false_does_not_reserve_the_name(team_lab: ApiLab) -> None:
+async def test_removing_a_service_with_keep_name_false_does_not_reserve_its_name(team_lab: ApiLab):
     await team_lab.request("POST", "/v1/services", {"name": "preview-7"})
     await team_lab.request("DELETE", "/v1/services/preview-7?keep_name=false")
     left = (await team_lab.request("GET", "/v1/service-names")).body

@@ -1,4 +1,6 @@
-"""After a restore, `backup lost` previews the secrets that admitting a node would give it."""
+"""After a restore, `strongroom backup lost` previews which secrets each node would get if it were
+allowed back into the cluster.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -29,7 +31,7 @@ def read_preview(lab, field="secrets"):
     return {row["service"]: row[field] for row in build_lost_versions(lab).list(ADMIN)["new"]}
 
 
-async def test_preview_omits_only_versions_that_the_node_reports_holding(lab):
+async def test_node_admission_preview_omits_only_secret_versions_that_the_node_already_has(lab):
     node_id = await lab.deploy_service("card", "same", "later", "rotated")
     await lab.report_mounted("red", node_id, {"card": 1, "same": 1, "rotated": 1})
     await begin_incarnation(lab)
@@ -49,7 +51,7 @@ async def test_preview_omits_only_versions_that_the_node_reports_holding(lab):
     assert read_preview(lab) == {}
 
 
-async def test_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
+async def test_node_admission_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
     node_id = await lab.deploy_service("card")
     await lab.create_service("removed", "card", uid=21_001, certificate=True)
     await lab.run_placement(lab.duty())
@@ -59,7 +61,9 @@ async def test_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
     assert read_preview(lab, "certificate") == {"removed": True}
 
 
-async def test_preview_uses_hello_versions_if_the_agent_sends_no_inventory(lab):
+async def test_admission_preview_uses_versions_from_agents_hello_message_if_it_sends_no_file_list(
+    lab,
+):
     node_id = await lab.deploy_service("card", "same")
     await begin_incarnation(lab)
     link = FakeAgentConnection(None, NodeKeys.generate(node_id))
@@ -69,7 +73,9 @@ async def test_preview_uses_hello_versions_if_the_agent_sends_no_inventory(lab):
 
 
 @pytest.mark.parametrize("is_confined_again", [False, True])
-async def test_preview_matches_the_tasks_placed_after_admission(lab, is_confined_again):
+async def test_node_admitted_after_a_restore_gets_the_tasks_that_the_preview_showed(
+    lab, is_confined_again
+):
     node_id = await lab.deploy_service("card")
     await begin_incarnation(lab)
     await lab.create_service("single", "card", uid=21_001)

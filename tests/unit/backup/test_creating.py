@@ -88,7 +88,7 @@ async def test_backup_fails_if_the_audit_log_is_trimmed_meanwhile(
     assert found.checkpoint is not None
 
 
-async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
+async def test_recovery_key_decrypts_backups_made_after_it_was_added(lab: BackupLab) -> None:
     before = await lab.create("before")
     key = await lab.add_recovery_key()
     path = await lab.create()

@@ -20,12 +20,14 @@ Content = list[tuple[str, bytes, int, bytes]]
 
 
 def read_base(path: Path) -> Base:
-    """Return the revision and digest by which a client names a backup as an increment's base."""
+    """Return a backup's revision and digest, which identify it as the base of an incremental
+    backup.
+    """
     return Base(Revision.parse(read_cover(path).head.revision), digest_of(path))
 
 
 async def create_increment(lab: BackupLab, base: Path, name: str) -> Path:
-    """Write an increment of a backup."""
+    """Write an incremental backup with the changes since the backup `base`."""
     return await lab.write(
         await lab.backups.create(ADA, Action.BACKUP_CREATE, read_base(base)), name
     )
@@ -43,8 +45,9 @@ def read_content(key: OpeningKey, first: Path, *more: Path) -> Content:
 
 
 async def test_full_backup_plus_increments_equals_a_new_full_backup(lab: BackupLab) -> None:
-    """Records are added, changed, removed and created again; keys are rotated; the audit is
-    trimmed between the files."""
+    """Incremental backups must capture added, changed, removed and recreated records, key
+    rotations, and trimming of the audit log.
+    """
     founded = lab.founded
     secrets, key = founded.cases.secrets, founded.unlock_key
     for name in ("kept", "rotated", "removed"):
@@ -92,7 +95,7 @@ async def test_incomplete_or_misordered_backup_chain_is_refused(lab: BackupLab) 
             OpenBackup.open(files[0], key, *files[1:])
 
 
-async def test_increment_refuses_base_from_other_incarnation_or_future_revision(
+async def test_incremental_backup_refuses_a_base_from_another_store_history_or_future_revision(
     lab: BackupLab,
 ) -> None:
     base = read_base(await lab.create())
@@ -106,8 +109,10 @@ async def test_increment_refuses_base_from_other_incarnation_or_future_revision(
 
 
 @pytest.mark.threat("T-84")
-async def test_increment_with_a_forged_base_fails_verification(lab: BackupLab) -> None:
-    """The attacker requests an increment with one backup's digest and another's revision."""
+async def test_incremental_backup_with_a_forged_base_fails_verification(lab: BackupLab) -> None:
+    """An attacker could request an incremental backup whose base has one backup's digest and
+    another backup's revision.
+    """
     old = await lab.create("old")
     await lab.add_secret("between")
     new = await lab.create("new")

@@ -1,4 +1,6 @@
-"""A manager without a quorum still creates backups for local root and for its schedule."""
+"""A manager without a quorum still creates scheduled backups, and backups that the local root user
+requests.
+"""
 
 import pytest
 
@@ -47,8 +49,10 @@ async def test_backup_ls_and_restore_warn_of_a_backup_made_without_quorum(
     assert ("written without a quorum" in capsys.readouterr().err) is is_cut_off
 
 
-async def test_backup_made_without_quorum_can_be_the_base_of_an_increment(lab: BackupLab) -> None:
-    """The base has the revision of its newest record, so the increment repeats an audit record."""
+async def test_backup_made_without_quorum_can_be_the_base_of_an_incremental_backup(lab: BackupLab):
+    """A backup made without a quorum is labelled with the revision of its newest data record. It
+    can contain a later audit record, which the next incremental backup then repeats.
+    """
     await lab.add_secret("db")
     await lab.create()
     lab.founded.store.majority.record(is_lost=True)
@@ -67,7 +71,9 @@ async def test_backup_made_without_quorum_can_be_the_base_of_an_increment(lab: B
 async def test_operator_cannot_create_a_backup_without_quorum(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The backup would not be audited, and the other managers may have removed the operator."""
+    """Without a quorum, a manager can neither audit the backup nor know whether the other managers
+    have removed the operator.
+    """
     lab.founded.store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
         await lab.create()
@@ -75,7 +81,7 @@ async def test_operator_cannot_create_a_backup_without_quorum(
     verify_backup(await lab.create(), lab.founded.unlock_key)
 
 
-async def test_schedule_without_quorum_writes_one_backup_and_deletes_none(lab: BackupLab) -> None:
+async def test_backup_scheduler_without_quorum_writes_one_backup_and_deletes_none(lab: BackupLab):
     schedule = build_schedule(lab, keep=1)
     backups = build_scheduler(lab, schedule)
     await backups.attempt(schedule)

@@ -1,4 +1,4 @@
-"""A change of keys or authorities makes a backup due, until one is stored."""
+"""After the cluster's keys or CAs change, Strongroom asks for a new backup until one is stored."""
 
 import asyncio
 
@@ -72,7 +72,9 @@ async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
 async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The clock does not advance, so only the key rotation can wake the schedule."""
+    """The test's clock stands still, so a new backup can only be caused by the key rotation and not
+    by the backup interval.
+    """
     monkeypatch.setattr(schedule, "POLL_S", DAY_S)
     monkeypatch.setattr(schedule, "DEBOUNCE_S", 0.0)
     await due.record_first_keys(lab.founded.store)
@@ -95,9 +97,12 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
     assert not due.list_changed_keys(lab.founded.store)
 
 
-async def test_restarted_schedule_detects_key_change_since_its_last_backup(lab: BackupLab) -> None:
-    """The schedule reads its own last file, because another manager's backup is no substitute, and
-    store format 2 does not record backups."""
+async def test_restarted_backup_scheduler_detects_a_key_change_since_its_last_backup(
+    lab: BackupLab,
+):
+    """To detect a key change, a manager reads its own latest backup file. Another manager's backup
+    is no substitute, and a store in format 2 keeps no record of backups.
+    """
     daily = build_schedule(lab)
     await build_scheduler(lab, daily).attempt(daily)
     await rotate_authority(lab)

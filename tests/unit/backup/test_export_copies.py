@@ -1,4 +1,6 @@
-"""A backup carries the audit exports of other managers, or says that it lacks some."""
+"""A backup includes the audit log files that other managers exported, or reports that some are
+missing.
+"""
 
 import os
 from collections.abc import Iterator
@@ -28,7 +30,9 @@ def other(tmp_path: Path) -> Iterator[Canned]:
 
 
 async def trim_on_other_manager(lab: BackupLab, other: Canned, *modified_at: float) -> list[Path]:
-    """Create one audit export per modification time, which only the other manager holds."""
+    """Export audit records to files that only the manager `other` has, one file for each given
+    modification time.
+    """
     manager = ManagerRecord(
         id="m2", name="m2", state=ManagerState.ACTIVE, api_address=f"unix:{other.endpoint}",
         join_address="", joined_at=0.0,
@@ -47,7 +51,7 @@ def serve_exports(other: Canned, paths: list[Path]) -> None:
         other.on(f"GET /v1/audit-exports/{path.name}", (200, path.read_bytes()))
 
 
-async def test_increment_adds_audit_exports_of_a_manager_that_was_down(
+async def test_incremental_backup_adds_audit_exports_of_a_manager_that_was_down(
     lab: BackupLab, other: Canned
 ) -> None:
     paths = await trim_on_other_manager(lab, other, 1e9, 1.1e9)
@@ -68,7 +72,9 @@ async def test_increment_adds_audit_exports_of_a_manager_that_was_down(
     assert read_cover(await lab.create()).head.exports == 2, "the copies outlive that manager"
 
 
-async def test_damaged_and_expired_exports_are_not_copied(lab: BackupLab, other: Canned) -> None:
+async def test_damaged_and_expired_audit_exports_are_not_copied_into_a_backup(
+    lab: BackupLab, other: Canned
+):
     expired, damaged, intact = await trim_on_other_manager(lab, other, 1e9, 1.1e9, 1.1e9)
     serve_exports(other, [expired, damaged, intact])
     other.on(f"GET /v1/audit-exports/{damaged.name}", (200, damaged.read_bytes()[:-1]))
@@ -78,7 +84,7 @@ async def test_damaged_and_expired_exports_are_not_copied(lab: BackupLab, other:
 
 
 @pytest.mark.threat("T-139")
-async def test_only_managers_read_exports(lab: BackupLab) -> None:
+async def test_only_managers_can_fetch_audit_exports(lab: BackupLab) -> None:
     export = await lab.trim_audit()
     parts = await lab.exports.read_for(lab.founded.cases.own, export.name)
     assert b"".join([part async for part in parts]) == export.read_bytes()

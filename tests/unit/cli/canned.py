@@ -49,7 +49,9 @@ class Canned:
     )
 
     def on(self, request: str, *responses: Reply | Callable[[ReceivedRequest], Reply]) -> None:
-        """Set the responses to `METHOD /path`, whatever its query. The last one is repeated."""
+        """Set the responses that successive requests for `METHOD /path` get, whatever their query
+        string. The last response repeats.
+        """
         self._responses[request] = list(responses)
 
     def respond(self, request: ReceivedRequest) -> Reply:

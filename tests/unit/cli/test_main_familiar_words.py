@@ -43,7 +43,7 @@ NODES = {"nodes": [{"name": "n1", "labels": {"zone": "a"}}, {"name": "n2", "labe
         ("secret ls --filter team=x", "name=PART, label=KEY=VALUE or label=KEY"),
     ],
 )
-def test_docker_or_vault_command_gets_the_equivalent_suggested(
+def test_typing_a_docker_or_vault_command_suggests_the_strongroom_equivalent(
     run: Run, context: Context, typed: str, message: str
 ) -> None:
     done = run(*typed.split(" "))
@@ -105,10 +105,12 @@ def test_error_does_not_echo_an_unknown_command(run: Run, context: Context) -> N
 
 
 @pytest.mark.parametrize("noun", ["secret", "config", "service", "node"])
-def test_inspect_and_rm_take_several_names(
+def test_inspect_and_rm_accept_several_names(
     run: Run, manager: Canned, context: Context, noun: str
 ) -> None:
-    """`rm` removes the objects that exist, and its error names the missing object."""
+    """If one of several names does not exist, `rm` still removes the other objects and reports the
+    missing name.
+    """
     missing = (404, {"code": "not_found", "message": f"there is no {noun} b"})
     for name in ("a", "b", "c"):
         found = missing if name == "b" else (200, {"name": name})
@@ -146,7 +148,7 @@ def test_lists_are_filtered_by_name_and_label(
 @pytest.mark.parametrize(
     "words", [("a=b",), ("--label-add", "a=b"), ("--add", "a=b")], ids=lambda words: words[0]
 )
-def test_secret_label_accepts_a_bare_pair_label_add_and_add(
+def test_secret_label_accepts_a_label_as_positional_argument_or_with_either_add_flag(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db"}))
@@ -154,7 +156,7 @@ def test_secret_label_accepts_a_bare_pair_label_add_and_add(
     assert manager.get_only_request().json == {"add": {"a": "b"}, "remove": ["c"]}
 
 
-def test_service_update_without_changes_succeeds_even_if_rollouts_are_damaged(
+def test_service_update_without_changes_succeeds_even_if_rollout_records_are_damaged(
     run: Run, manager: Canned, context: Context
 ) -> None:
     spec: dict[str, Any] = {"references": [], "constraints": [], "labels": {}}
@@ -215,7 +217,7 @@ def test_secret_create_prompts_for_the_value_without_echo(
 
 
 @pytest.mark.parametrize(("typed", "code"), [(b"y", 0), (b"", 1)])
-def test_removing_a_node_in_use_asks_on_a_terminal(
+def test_removing_a_node_in_use_asks_for_confirmation_on_a_terminal(
     manager: Canned, context: Context, typed: bytes, code: int
 ) -> None:
     manager.on("GET /v1/nodes/n1", (200, {"name": "n1", "state": "ready", "tasks": 2}))

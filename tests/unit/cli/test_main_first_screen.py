@@ -53,7 +53,7 @@ def test_piped_help_has_one_line_per_command_even_if_stderr_is_a_terminal(run, m
     assert {f"  {name:<11} {line}" for name, line in COMMANDS.items()} <= set(lines)
 
 
-def test_no_paragraph_of_any_page_is_wider_than_a_terminal(monkeypatch):
+def test_no_paragraph_of_any_help_page_is_wider_than_a_terminal(monkeypatch):
     use_terminal(monkeypatch)
     pages = (leaf.format_help() for pair in operator_parsers() for leaf, _ in leaves(*pair))
     assert [line for page in pages for line in re.findall(r"(?m)^(?!usage)\S.{80,}", page)] == []

@@ -18,7 +18,7 @@ def list_declared_names(parser):
                 yield from list_declared_names(verb)
 
 
-def test_commands_read_only_declared_flags():
+def test_every_flag_that_a_command_reads_is_declared_in_a_parser():
     parsers = (*operator_parsers(), *agent_parsers())
     known = {name for parser, _ in parsers for name in list_declared_names(parser)}
     uses = [

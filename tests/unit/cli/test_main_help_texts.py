@@ -1,4 +1,4 @@
-"""Every command, flag and argument of both programs is explained in its help."""
+"""Every command, flag and argument of `strongroom` and `strongroom-agent` has a help text."""
 
 import argparse
 import re

@@ -56,7 +56,9 @@ def test_secret_create_accepts_the_file_before_or_after_flags(
     assert run("secret", "create", "db", *given, "one-more").code == 2
 
 
-def test_a_dash_after_flags_is_standard_input(run: Run, manager: Canned, context: Context) -> None:
+def test_dash_argument_after_flags_reads_from_standard_input(
+    run: Run, manager: Canned, context: Context
+):
     manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", "--label", "a=b", "-", stdin=b"piped").code == 0
     assert manager.get_only_request().body == b"piped"
@@ -83,7 +85,7 @@ def test_trailing_newline_or_byte_order_mark_is_stored_with_a_warning(
     assert bool(message) == bool(done.err)
 
 
-def test_output_dash_is_standard_output(
+def test_dash_as_output_path_writes_to_standard_output(
     run: Run, manager: Canned, context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -108,7 +110,7 @@ def test_removing_an_absent_label_warns_and_lists_the_present_labels(
     )
 
 
-def test_constraint_rm_and_label_rm_remove_matches_and_warn_of_the_rest(
+def test_constraint_rm_and_label_rm_flags_remove_existing_entries_and_warn_of_absent_ones(
     run: Run, manager: Canned, context: Context
 ) -> None:
     spec = {
@@ -161,7 +163,7 @@ def test_secret_rm_of_several_names_prints_one_json_list(
     assert json.loads(run("secret", "rm", "a", "--format", "json").out) == {"name": "a"}
 
 
-def test_audit_since_reads_eight_digits_as_a_date(
+def test_since_flag_of_audit_command_parses_eight_digits_as_a_date(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/audit", (200, {"entries": [], "up_to": 0}))
@@ -182,13 +184,13 @@ def test_a_damaged_context_can_be_removed(run: Run, home: Path, context: Context
 
 
 @pytest.mark.parametrize("closed", ["<&-", "2>&-", "<&- 2>&-"])
-def test_closed_streams_do_not_stop_a_command(home: Path, context: Context, closed: str) -> None:
+def test_command_runs_with_closed_stdin_or_stderr(home: Path, context: Context, closed: str):
     done = run_in_shell(f'exec "$0" -c "$1" context ls -q {closed}')
     assert done.returncode == 0
     assert done.stdout == b"lab\n"
 
 
-def test_closed_output_is_refused_before_anything_changes(
+def test_command_with_closed_stdout_fails_before_it_changes_anything(
     home: Path, context: Context, manager: Canned
 ) -> None:
     done = run_in_shell('exec "$0" -c "$1" secret rm db >&-')
@@ -209,7 +211,7 @@ def test_characters_outside_the_output_encoding_are_escaped(
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o1777])
-def test_manager_run_refuses_a_shared_directory_and_keeps_its_mode(
+def test_manager_refuses_to_run_in_a_shared_directory_and_leaves_its_permissions_unchanged(
     tmp_path: Path, mode: int
 ) -> None:
     shared = tmp_path / "shared"

@@ -1,7 +1,7 @@
-"""Limits how many modules commands import, as a measure of start-up time on any machine.
+"""Limits how many modules each command imports, as a machine-independent measure of start-up time.
 
-The limits are the current counts, with a margin for the standard library of other Python versions.
-The project's own modules have no limit, so that a file can always be split.
+The limits are the current counts, plus a margin for other Python versions. Strongroom's own modules
+have no limit, so that splitting a source file never fails these tests.
 """
 
 import json
@@ -84,14 +84,14 @@ def test_agent_get_stays_within_its_import_limits() -> None:
     assert_within_limits(found, others=0, standard=13)
 
 
-def test_exec_loads_no_library_for_archives_or_dates() -> None:
+def test_agent_exec_command_imports_no_archive_or_date_library() -> None:
     words = ("exec", "--service=web", "--run-dir=/nothing", "--timeout=0s", "true")
     found = list_loaded("agent", *words)
     assert "strongroom.agent.cli.exec" in found
     assert {"shutil", "datetime"}.isdisjoint(found)
 
 
-def test_import_counter_sees_the_many_modules_of_manager_run() -> None:
+def test_import_counter_detects_that_running_a_manager_imports_many_modules() -> None:
     found = count_loaded("cluster", "manager", "run", "--config", "/nothing")
     assert found["others"] > 20
     assert found["ours"] > 50

@@ -1,4 +1,6 @@
-"""The commands work on a Python that has renamed every private name of argparse, and `_socket`."""
+"""The commands keep working if a future Python renames argparse's private attributes or the
+`_socket` module.
+"""
 
 import argparse
 import os
@@ -52,7 +54,7 @@ def test_module_falls_back_to_the_public_api_if_a_private_module_is_missing(modu
     subprocess.run([sys.executable, "-c", "; ".join(lines)], check=True)
 
 
-def test_command_runs_without_argparses_private_names(run):
+def test_command_runs_if_private_attributes_of_argparse_are_renamed(run):
     done = run("cluster", "context", "ls", "--format", "json")
     assert done.returncode == 0
     assert done.stderr == ""
@@ -62,7 +64,7 @@ def test_command_runs_without_argparses_private_names(run):
     ("package", "words", "flag"),
     [("cluster", "service create", "--replicas"), ("agent", "exec", "--service")],
 )
-def test_help_lists_flags_without_argparses_private_names(run, package, words, flag):
+def test_help_lists_flags_if_private_attributes_of_argparse_are_renamed(run, package, words, flag):
     done = run(package, *words.split(), "--help")
     assert done.returncode == 0
     assert done.stderr == ""
@@ -78,7 +80,9 @@ def test_help_lists_flags_without_argparses_private_names(run, package, words, f
         ("agent", "ls --nope=canary"),
     ],
 )
-def test_usage_error_echoes_no_input_without_argparses_private_names(run, package, words):
+def test_usage_error_echoes_no_input_if_private_attributes_of_argparse_are_renamed(
+    run, package, words
+):
     done = run(package, *words.split())
     assert done.returncode == 2, done.stderr
     assert "canary" not in done.stderr

@@ -16,7 +16,9 @@ PROGRAMS = ("strongroom", "strongroom-agent")
 
 @pytest.fixture
 def hostile_directory(tmp_path: Path) -> Path:
-    """A directory of hostile modules that have the names of modules that both programs import."""
+    """A directory of malicious modules, named like modules that `strongroom` and `strongroom-agent`
+    import.
+    """
     for name in ("strongroom", "argparse", "json", "signal"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of somebody else ran')\n")
     return tmp_path
@@ -41,7 +43,9 @@ def read_unit_command(program: str) -> list[str]:
 
 
 def read_launcher_command(program: str) -> list[str]:
-    """Return the command that the launcher's shebang line would run, with this venv's Python."""
+    """Return the command in the shebang line of `program`'s launcher script, adapted to this venv's
+    Python.
+    """
     launcher = PACKAGING / "bin" / program
     interpreter = launcher.read_text().splitlines()[0]
     assert interpreter.startswith("#!/opt/strongroom/bin/python ")

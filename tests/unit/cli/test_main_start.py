@@ -47,7 +47,9 @@ NEVER_FOR_LS = {
 
 
 def test_secret_ls_imports_no_slow_module(home: Path, manager: Canned, context: Context) -> None:
-    """Operators notice 80 ms of imports, and each module of `NEVER_FOR_LS` costs 10 ms or more."""
+    """Operators notice a start-up delay of 80 ms, so `secret ls` must avoid modules that each take
+    10 ms or more to import.
+    """
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     done = subprocess.run(
         [sys.executable, "-c", PROBE, "secret", "ls", "-q"],
@@ -84,8 +86,10 @@ def get_defaults(parser):
 
 
 @pytest.mark.parametrize("noun", COMMANDS)
-def test_subcommand_parser_is_the_same_when_built_alone(noun: str) -> None:
-    """Only the typed subcommand gets its flags, because building all of them is slow."""
+def test_subcommand_parser_is_the_same_whether_built_alone_or_with_all_others(noun: str) -> None:
+    """For a fast start, only the subcommand that the user invoked gets its flags built. That
+    shortcut must not change its parser.
+    """
     everything = build_verb_parsers(noun, None)
     assert list(build_verb_parsers(noun, "misspelt")) == list(
         everything

@@ -1,4 +1,6 @@
-"""Tests the "did you mean" suggestions for unknown commands and flags, in both programs."""
+"""Tests the "did you mean" suggestions of `strongroom` and `strongroom-agent` for unknown commands
+and flags.
+"""
 
 import re
 
@@ -70,7 +72,7 @@ def test_each_misspelling_of_an_add_or_remove_flag_suggests_that_flag(commands):
                     assert found == [flag], typed
 
 
-def test_no_verb_is_suggested_for_its_opposite(commands):
+def test_suggested_subcommand_is_never_the_opposite_of_what_the_user_entered(commands):
     verbs = {word for command in commands for word in command.split()[1:]}
     for verb in verbs:
         for typed in {f"un{verb}", f"de{verb}", f"no-{verb}", verb.removeprefix("un")} - verbs:

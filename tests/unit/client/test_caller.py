@@ -1,4 +1,6 @@
-"""Under `sudo -E`, root writes contexts into a user's home with that user's permissions."""
+"""Under `sudo -E`, the client saves its credential files in the invoking user's home with that
+user's permissions, and not root's.
+"""
 
 import os
 import pwd

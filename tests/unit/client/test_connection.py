@@ -101,7 +101,7 @@ def test_command_exits_5_if_no_manager_is_reachable(
 
 
 @pytest.mark.parametrize("has_several", [False, True])
-def test_error_on_manager_host_suggests_new_address_only_with_several_managers(
+def test_connection_error_on_manager_host_suggests_new_address_only_with_several_managers(
     files, authority, dead_endpoint, tmp_path, monkeypatch, has_several
 ):
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(tmp_path),))
@@ -116,7 +116,7 @@ def test_error_on_manager_host_suggests_new_address_only_with_several_managers(
     assert ("new address" in message) is has_several
 
 
-def test_error_points_out_a_file_argument_consumed_by_admin_socket_flag(run, tmp_path):
+def test_error_explains_that_admin_socket_flag_took_the_file_argument_as_its_value(run, tmp_path):
     for name, is_mistake in (("t.backup", True), ("admin.sock", False)):
         done = run("backup", "create", "--admin-socket", str(tmp_path / name))
         assert done.code == 5
@@ -194,7 +194,7 @@ def test_client_sends_the_newest_revision_that_it_has_seen(
     assert files.seen("lab").revision == NEW
 
 
-def test_newer_store_incarnation_outranks_a_higher_revision_number(
+def test_client_treats_revision_of_a_restored_store_as_newer_despite_its_lower_number(
     run: Run, manager: Canned, context: Context, files: ContextFiles
 ) -> None:
     manager.on("GET /v1/secrets", NO_SECRETS)
@@ -255,7 +255,7 @@ def test_client_sends_no_secret_to_a_manager_of_another_cluster(
     assert canned.requests == []
 
 
-def test_expired_operator_certificate_suggests_enrol_again(
+def test_error_for_an_expired_operator_certificate_suggests_enrolling_again(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     files.save(
@@ -417,7 +417,9 @@ def test_lost_response_followed_by_an_outage_raises_outcome_unknown(
 
 
 def test_refusal_after_a_lost_response_warns_that_the_write_may_still_apply(run, manager, context):
-    """The first attempt may wait at a slow manager, and succeed later."""
+    """A write whose response never came may still be queued at a slow manager, and succeed after
+    its retry was refused.
+    """
     refused = (409, {"code": "already_exists", "message": "it exists", "retryable": False})
     manager.on("POST /v1/secrets", (0, None), refused)
     results = [run("secret", "create", "db", stdin=b"v") for _ in range(2)]

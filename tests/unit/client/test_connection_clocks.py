@@ -74,7 +74,7 @@ def test_operator_can_connect_after_the_only_managers_clock_is_corrected(
     assert files.load_previous("lab") is None
 
 
-def test_command_exits_3_while_manager_refuses_certificates_that_it_issues(
+def test_command_exits_3_while_a_manager_with_a_wrong_clock_refuses_its_own_certificates(
     run, files, authority, manager
 ):
     save_context_due_for_renewal(files, authority, manager)
@@ -84,9 +84,7 @@ def test_command_exits_3_while_manager_refuses_certificates_that_it_issues(
     assert run("secret", "ls").code == 0
 
 
-def test_client_with_slow_clock_renews_once_and_context_removal_deletes_all_keys(
-    files, home, authority, manager
-):
+def test_client_with_a_slow_clock_renews_its_certificate_only_once(files, home, authority, manager):
     before = save_context_due_for_renewal(files, authority, manager)
     serve_renewals(manager, authority)
     for _ in range(2):

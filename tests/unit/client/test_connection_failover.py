@@ -22,7 +22,9 @@ OLD, NEW = (f"100.{'a' * 26}.{number}" for number in (7, 9))
 
 @pytest.fixture
 def two_managers(files, authority, manager, second_manager):
-    """A context of two managers, of which the first has no majority."""
+    """A saved client context that lists two managers, the first of which is cut off from the
+    majority.
+    """
     files.save(build_client_context(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on(LIST, NO_QUORUM)
     second_manager.on(LIST, EMPTY)
@@ -30,7 +32,9 @@ def two_managers(files, authority, manager, second_manager):
 
 @pytest.fixture
 def hung_socket(monkeypatch):
-    """A socket that accepts connections and never responds. The connect timeout is raised."""
+    """A socket that accepts connections and never responds. The fixture also lengthens the client's
+    connect timeout.
+    """
     monkeypatch.setattr(https_client, "HEAD_START_S", 0.05)
     monkeypatch.setattr(https_client, "CONNECT_TIMEOUT_S", 30)
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -78,7 +82,9 @@ def test_working_forwarded_address_is_tried_before_the_advertised_address(
     assert files.seen("lab").addresses(context) == (manager.endpoint, format_address(hung_socket))
 
 
-def test_long_command_keeps_newer_context_state_saved_by_another_process(context, files, manager):
+def test_long_running_command_does_not_overwrite_a_context_updated_by_another_process(
+    context, files, manager
+):
     connection = Connection(files, context, Clock(), Entropy())
     newer = files.seen("lab")._replace(revision=NEW, endpoints=("m4:1",), given=("forward:1",))
     files.remember("lab", newer)
@@ -161,7 +167,7 @@ def test_event_stream_fails_over_to_a_manager_with_a_majority(
 
 
 @pytest.mark.parametrize(("response", "is_renewed"), [(NO_QUORUM, True), ((0, None), False)])
-def test_certificate_renewal_is_retried_after_refusal_but_not_lost_response(
+def test_certificate_renewal_is_retried_after_a_refusal_but_not_after_a_lost_response(
     run, two_managers, files, authority, manager, second_manager, response, is_renewed
 ):
     before = files.load("lab")._replace(renew_at=0)

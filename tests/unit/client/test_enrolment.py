@@ -16,7 +16,7 @@ def expiry(run, files, authority, manager):
 
 
 def build_renewal_handler(authority, manager, role="admin"):
-    """Return the handler of a request for renewal."""
+    """Return a fake manager's handler for certificate renewal requests."""
     return lambda request: (
         200,
         {**build_enrolment_reply(authority, request.json["csr"], manager.endpoint), "role": role},
@@ -24,7 +24,7 @@ def build_renewal_handler(authority, manager, role="admin"):
 
 
 @pytest.mark.parametrize(("role", "imports"), [("deployer", True), ("backup", False)])
-def test_renewal_warns_once_when_copies_of_the_old_certificate_expire(
+def test_certificate_renewal_warns_once_about_the_expiry_date_of_old_copies(
     run, authority, manager, expiry, role, imports
 ):
     manager.on("POST /v1/renew", build_renewal_handler(authority, manager, role))
@@ -36,7 +36,7 @@ def test_renewal_warns_once_when_copies_of_the_old_certificate_expire(
     assert second.err == ""
 
 
-def test_renewal_on_admin_socket_warns_when_the_old_certificate_expires(
+def test_renewal_on_admin_socket_prints_the_expiry_date_of_the_old_certificate(
     run, admin, authority, manager, expiry
 ):
     admin.on("POST /admin/operator-renew", build_renewal_handler(authority, manager))
@@ -52,6 +52,8 @@ def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry
     assert "--rotate" not in errors
 
 
-def test_existing_context_name_suggests_another_name_before_context_rm(files, context):
+def test_error_for_a_taken_context_name_suggests_another_name_before_suggesting_removal(
+    files, context
+):
     with pytest.raises(AlreadyExists, match=r"--context NAME.*context rm.*deletes .*key"):
         new_name(files, context.name)

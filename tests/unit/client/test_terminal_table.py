@@ -26,7 +26,7 @@ def test_table_hides_an_empty_column_but_shows_a_zero():
     ]
 
 
-def test_empty_table_prints_none():
+def test_empty_table_prints_the_word_none():
     assert render_table(80, ("NAME",), []) == render_table(80, ("NAME",), [(None,)]) == ["(none)"]
 
 
@@ -67,7 +67,7 @@ def test_long_node_name_of_an_ended_task_does_not_hide_version_columns():
     assert lines[10] == "  desired: shutdown"
 
 
-def test_narrow_table_first_drops_target_column_that_repeats_secret_names():
+def test_narrow_table_first_drops_a_file_name_column_that_only_repeats_secret_names():
     rows = [(f"password-{n}", f"password-{n}", n) for n in range(5)]
     assert render_table(25, ("SECRET", "TARGET", "VERSION"), rows)[:3] == [
         "SECRET      VERSION",

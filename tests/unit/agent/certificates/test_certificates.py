@@ -74,7 +74,9 @@ def test_certificate_is_requested_at_once_only_for_service_that_enables_it() -> 
     assert request.service_id == RED.service_id
 
 
-def test_certificate_files_hold_chain_matching_key_and_trust_anchor(cluster: ClusterAuthority):
+def test_certificate_files_contain_the_chain_its_private_key_and_the_trust_anchor(
+    cluster: ClusterAuthority,
+):
     files = complete_renewal(build_schedule(), cluster, 0.0)
     chain = x509.load_pem_x509_certificates(files["tls.crt"].reveal())
     key = key_from_pem(files["tls.key"].reveal())
@@ -95,7 +97,7 @@ def test_renewal_is_due_between_50_and_80_percent_of_lifetime(
     assert len(certificates.due(due_s)) == 1
 
 
-def test_each_renewal_is_for_a_new_key(cluster: ClusterAuthority) -> None:
+def test_each_certificate_renewal_uses_a_new_private_key(cluster: ClusterAuthority) -> None:
     certificates = build_schedule()
     first = complete_renewal(certificates, cluster, 0.0)["tls.key"]
     second = complete_renewal(certificates, cluster, LIFE_S)["tls.key"]
@@ -179,7 +181,9 @@ def test_certificate_with_zero_lifetime_causes_no_renewal_loop(cluster: ClusterA
 
 
 def test_enabling_or_disabling_certificate_counts_as_file_change() -> None:
-    """The service's programs are notified only if the change is marked as a change of files."""
+    """A service's programs are notified only of updates that count as file changes, and they must
+    learn when a certificate appears or disappears.
+    """
     without = msgspec.structs.replace(RED, certificate=False)
     for new, old in ((RED, without), (without, RED)):
         (action,) = plan([new], {RED.service_id: old}, share_uid=False).actions
@@ -194,7 +198,7 @@ def test_private_key_is_not_in_repr(cluster: ClusterAuthority) -> None:
     assert "PrivateKey" not in repr(certificates._renewals)
 
 
-def test_a_manager_can_ask_for_an_early_renewal(cluster: ClusterAuthority) -> None:
+def test_manager_can_ask_a_node_to_renew_a_service_certificate_early(cluster: ClusterAuthority):
     """The node delays the renewal by a random time, and does not repeat a pending request."""
     certificates = build_schedule()
     complete_renewal(certificates, cluster, 0.0)

@@ -39,7 +39,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 @pytest.fixture
 def archive() -> Iterator[Path]:
-    """Build the stdlib-only command where every uid can read it."""
+    """Build the `strongroom-agent` zipapp in a directory that every user can read."""
     with reachable_directory() as directory:
         target = directory / "strongroom-agent"
         zipapp.build(target)
@@ -55,8 +55,10 @@ async def run(*arguments: str) -> CommandResult:
     return await wait_for_exit(await start_agent_command(*arguments))
 
 
-async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> None:
-    """The commands run from the zipapp with the system's Python, as the service `red`."""
+async def test_get_and_ls_commands_work_when_run_as_a_service(node: Node, archive: Path) -> None:
+    """A service needs only the `strongroom-agent` zipapp and the system's Python to run `get` and
+    `ls`.
+    """
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "db")
     assert done.code == 0
     assert done.stdout == "red-value"
@@ -113,7 +115,7 @@ async def test_get_of_unassigned_secret_exits_3(node: Node, archive: Path) -> No
     assert done.stderr.startswith("strongroom-agent: not permitted, or there is no such object")
 
 
-async def test_get_of_another_services_socket_exits_3(node: Node) -> None:
+async def test_get_command_exits_3_on_the_socket_of_another_service(node: Node) -> None:
     """Root can connect to the socket, but is refused because it does not have the service's uid."""
     socket = str(node.workload.socket_path("red"))
     done = await run("get", "db", "--socket", socket)
@@ -199,7 +201,9 @@ async def test_get_without_socket_exits_1_and_advises_socket_flag(tmp_path: Path
     assert "does this run as a service? see --socket" in done.stderr
 
 
-def test_zipapp_supports_doctor_but_run_advises_installing_package(archive, tmp_path, monkeypatch):
+def test_zipapp_runs_doctor_command_but_asks_for_the_full_package_for_run_command(
+    archive, tmp_path, monkeypatch
+):
     monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))  # not this machine's agent
     command = [PYTHON, "-I", str(archive)]
     doctor = subprocess.run([*command, "doctor"], capture_output=True, text=True, check=False)
@@ -225,7 +229,9 @@ async def test_doctor_rates_tmpfs_volume_secure_and_disk_directory_insecure(tmp_
         assert "insecure" in done.stdout
 
 
-async def test_doctor_says_why_the_agent_has_no_session(tmp_path, monkeypatch):
+async def test_doctor_command_says_why_the_agent_is_not_connected_to_a_manager(
+    tmp_path, monkeypatch
+):
     monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))
     status = {"synced": False, "last_error": "m1:7443: connection refused"}
     control = ControlServer(tmp_path / "run/strongroom-agent", lambda _: None, lambda: status)
@@ -241,7 +247,7 @@ async def test_doctor_says_why_the_agent_has_no_session(tmp_path, monkeypatch):
     assert without.code == in_session.code
 
 
-async def test_doctor_names_a_full_disk(tmp_path, monkeypatch):
+async def test_doctor_command_reports_a_full_disk(tmp_path, monkeypatch):
     async def find_disk():
         done = await run("doctor", "--format", "json")
         (row,) = (row for row in json.loads(done.stdout) if row["name"] == "disk space")

@@ -38,7 +38,9 @@ def run_failing_agent(directory: Path, before: str = "") -> str:
 
 
 @pytest.mark.threat("T-18")
-def test_exception_of_the_agent_shows_no_local_variable(tmp_path: Path) -> None:
-    """This covers exceptions that the agent logs, that a library logs, and that nothing catches."""
+def test_agent_prints_no_local_variables_with_an_exception(tmp_path: Path) -> None:
+    """Local variables may contain secrets, so they stay hidden whether the agent logs the
+    exception, a library logs it, or nothing catches it.
+    """
     assert "canary-77b0" not in run_failing_agent(tmp_path)
     assert "canary-77b0" in run_failing_agent(tmp_path, DEFAULT_LOGGING)

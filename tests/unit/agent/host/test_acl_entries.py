@@ -21,7 +21,7 @@ def directory(tmp_path, request):
     linux.unmount(str(tmp_path), linux.MNT_DETACH)
 
 
-def test_acl_admits_only_named_user_and_group_until_it_is_reset(directory, tmp_path):
+def test_acl_grants_access_only_to_its_listed_user_and_group_until_it_is_reset(directory, tmp_path):
     def can_list(uid, gid):
         ids = {"user": uid, "group": gid, "extra_groups": []}
         return subprocess.call(["/bin/ls"], cwd=tmp_path, **ids) == 0
@@ -38,7 +38,7 @@ def test_acl_admits_only_named_user_and_group_until_it_is_reset(directory, tmp_p
 
 
 @pytest.mark.parametrize("directory", ["tmpfs", "ramfs"], indirect=True)
-def test_file_without_an_acl_has_the_entries_of_its_mode(directory):
+def test_acl_entries_are_derived_from_the_file_mode_if_the_file_has_no_acl(directory):
     os.fchmod(directory, 0o751)
     assert acl.load(directory) == acl.from_mode(0o751)
 

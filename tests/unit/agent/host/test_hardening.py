@@ -26,7 +26,7 @@ print(json.dumps([checks, resource.getrlimit(resource.RLIMIT_CORE), locked > 0])
     ("mode", "lock", "is_locked"), [("free", "secure", True), ("restricted", "weak", False)]
 )
 @pytest.mark.needs_root
-def test_hardening_locks_memory_if_permitted_and_otherwise_reports_weak(
+def test_hardening_locks_memory_if_permitted_and_otherwise_reports_weak_protection(
     mode: str, lock: str, is_locked: bool
 ) -> None:
     command = [sys.executable, "-c", SCRIPT, mode]
@@ -56,7 +56,9 @@ def test_agent_may_open_as_many_files_as_its_hard_limit_permits() -> None:
 @pytest.mark.control("T-29", without="agent/host/hardening.py::harden_process")
 @pytest.mark.needs_root
 def test_hardened_process_cannot_be_read_by_its_own_uid() -> None:
-    """/proc/PID/environ belongs to root once the process is not dumpable; before, it does not."""
+    """Hardening makes a process non-dumpable, so the kernel changes the owner of its
+    /proc/PID/environ to root.
+    """
     script = (
         "import os, sys\n"
         "from strongroom.agent.host import linux\n"

@@ -52,7 +52,7 @@ async def test_join_gives_the_node_an_identity(
     assert request["name"] == "node-one"
 
 
-async def test_joining_again_changes_nothing(
+async def test_joining_the_same_cluster_again_changes_nothing(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     token = create_token(manager, entropy)
@@ -74,7 +74,7 @@ async def test_retried_join_reuses_key_of_pending_request(
     )
 
 
-async def test_token_of_another_cluster_is_not_sent(
+async def test_join_token_is_not_sent_to_a_cluster_that_did_not_create_it(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     """The node checks the root CA against the digest in the token before it sends the token."""
@@ -149,7 +149,9 @@ async def test_certificate_for_another_key_or_node_or_cluster_is_refused(
         identity.with_certificate(request.key, (posing.der,), bundle)
 
 
-def test_highest_revision_and_pending_request_survive_restart(data: DataDirectory) -> None:
+def test_highest_seen_revision_and_pending_certificate_request_survive_a_restart(
+    data: DataDirectory,
+):
     data.prepare()
     assert data.load_highest() is None
     data.save_highest(RevisionPair(3, "life", 17))

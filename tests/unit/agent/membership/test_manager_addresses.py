@@ -79,7 +79,9 @@ async def test_sessions_and_renewals_use_fallback_manager_address(
 
 @pytest.mark.threat("T-08")
 @pytest.mark.parametrize("server", ["another cluster", "copied bundle", "node"])
-async def test_the_address_of_an_impostor_is_not_stored(manager, data, server):
+async def test_agent_does_not_save_the_address_of_a_server_posing_as_a_manager(
+    manager, data, server
+):
     own, other = manager.authority, ClusterAuthority()
     shown = own.issue(Kind.NODE, "n2") if server == "node" else other.issue(Kind.MANAGER, "m1")
     impostor = TlsPeer(authority=other if server == "another cluster" else own)

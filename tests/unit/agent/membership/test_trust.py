@@ -26,7 +26,9 @@ from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 
 class TrustingManager(TlsPeer):
-    """A fake manager whose response to `/v1/trust` includes the incarnation of its store."""
+    """A fake manager that serves `/v1/trust`, and reports its store's incarnation (an id that
+    changes at each restore).
+    """
 
     incarnation = (1, "first")
 
@@ -48,7 +50,7 @@ async def request_trust(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer)
 
 
 @pytest.mark.needs_root
-async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) -> None:
+async def test_running_agent_keeps_its_mounted_secrets_when_it_moves_to_another_cluster(config):
     data, red = DataDirectory(config.data_dir), build_service_assignment("red", ("a", 1), uid=61001)
     file = config.mount_root / "red" / "a"
     async with serve_peer(TrustingManager(red)) as old, serve_peer(TrustingManager(red)) as new:
@@ -67,7 +69,9 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
     assert [path.name for path in data.path.rglob("*request*")] == []
 
 
-async def test_trust_resets_highest_revision_learned_from_stolen_cluster_copy(tmp_path: Path):
+async def test_trust_command_resets_a_store_revision_learned_from_a_stolen_cluster_copy(
+    tmp_path: Path,
+):
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     async with serve_peer(TrustingManager()) as manager:
@@ -83,7 +87,7 @@ async def test_trust_resets_highest_revision_learned_from_stolen_cluster_copy(tm
 
 
 @pytest.mark.threat("T-131")
-async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
+async def test_trust_token_is_not_sent_to_a_cluster_that_did_not_create_it(tmp_path: Path) -> None:
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     async with (
@@ -99,7 +103,7 @@ async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
     assert TrustHandover(data).install() is None
 
 
-def test_expired_node_tries_join_ports_of_configured_manager_first() -> None:
+def test_node_with_expired_certificate_tries_its_configured_manager_before_saved_addresses():
     identity = replace(
         TrustingManager().identity(), managers=("old:8443",), join_addresses=("old:8450",)
     )

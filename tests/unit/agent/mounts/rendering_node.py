@@ -49,7 +49,10 @@ class Node:
         self.table = MountTable(self.config)
 
     def apply(self, service: ServiceAssignment, **values: bytes) -> str:
-        """Apply an assignment and return its error. `s12=b"x"` sends version 2 of secret `s1`."""
+        """Mount or update the files of `service`, and return any error message.
+
+        Keyword arguments supply secret values: `s12=b"x"` is version 2 of secret `s1`.
+        """
         recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
         sent = [(VersionKey(k[:2], int(k[2:])), SecretBytes(v)) for k, v in values.items()]
         sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s") if sent else {}

@@ -23,7 +23,10 @@ def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
 
 
 def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
-    """Apply the services to the mount table. `a2=b"x"` sends version 2 of secret `a`."""
+    """Mount or update the given services in `table`.
+
+    Keyword arguments supply secret values: `a2=b"x"` is version 2 of secret `a`.
+    """
     recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
     sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]
     sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")

@@ -1,4 +1,4 @@
-"""The node's memory budget and the size of a mount, on real mounts."""
+"""Tests that secret files stay within the node's memory budget and each tmpfs's size limit."""
 
 import subprocess
 import sys
@@ -40,7 +40,7 @@ def table(config: AgentConfig) -> Iterator[MountTable]:
     made.close()
 
 
-def test_a_service_beyond_the_budget_waits_until_there_is_space_for_it(table: MountTable) -> None:
+def test_service_that_exceeds_the_nodes_memory_budget_waits_until_memory_is_free(table: MountTable):
     outcome = apply(table, service("a"), service("b"), service("c"), c1=bytes(400 * KIB))
     assert list(collect_errors(outcome)) == ["c"]
     assert "budget of 1048576" in collect_errors(outcome)["c"]
@@ -53,7 +53,9 @@ def test_a_service_beyond_the_budget_waits_until_there_is_space_for_it(table: Mo
     assert not collect_errors(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
 
 
-def test_rotations_on_a_full_node_stay_within_the_budget(table: MountTable, config: AgentConfig):
+def test_secret_rotations_on_a_full_node_stay_within_its_memory_budget(
+    table: MountTable, config: AgentConfig
+):
     for version in (2, 3):
         value = bytes([version]) * 400 * KIB
         rotated = service("a", file("a", version))
@@ -76,8 +78,10 @@ def test_lowering_memory_budget_keeps_files_and_allows_rotation(
     assert (config.mount_root / "b/b").read_bytes() == bytes(400 * KIB)
 
 
-def test_rendering_stops_at_the_size_of_the_mount(config: AgentConfig) -> None:
-    """The last template is invalid, so a syntax error would show that rendering did not stop."""
+def test_template_rendering_stops_once_the_output_exceeds_the_mount_size(config: AgentConfig):
+    """An invalid template comes after the templates that fill the mount. If rendering went on past
+    the size limit, it would report a syntax error.
+    """
     table = MountTable(replace(config, size_bytes=1024 * KIB, budget_bytes=None))
     copies = [template(file("a"), target=f"t{number}") for number in range(4)]
     invalid = template(file("a"), target="z", secret_id="c2")
@@ -103,7 +107,7 @@ def test_new_service_is_refused_at_open_file_limit() -> None:
     assert budget.find_refusal("a", 2 * KIB) == ""
 
 
-def test_ulimit_data_limits_values_in_memory_but_not_mounted_files() -> None:
+def test_data_segment_ulimit_caps_secrets_in_agent_memory_but_not_mounted_files() -> None:
     script = (
         "from strongroom.agent.mounts.budget import NodeLimits as L; m = L.measure(None); "
         "print(m.staged_bytes, m.files_bytes)"
@@ -113,7 +117,7 @@ def test_ulimit_data_limits_values_in_memory_but_not_mounted_files() -> None:
     assert staged_bytes < 100_000 * KIB // 4 < 100_000 * KIB < files_bytes
 
 
-def test_a_budget_must_be_positive(tmp_path: Path) -> None:
+def test_memory_budget_must_be_positive(tmp_path: Path) -> None:
     (tmp_path / "agent.toml").write_text("budget_bytes = 0\n")
     with pytest.raises(InvalidRequest, match="budget_bytes must be positive"):
         load(Overrides(), tmp_path / "agent.toml")

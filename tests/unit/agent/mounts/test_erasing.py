@@ -1,4 +1,6 @@
-"""The eraser retries a file that a kernel lease blocks, and never empties another file."""
+"""`Eraser` retries emptying a secret file that an fcntl lease blocks, and never empties an
+unrelated file.
+"""
 
 import os
 from pathlib import Path
@@ -21,7 +23,9 @@ def erase(path):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_closing_eraser_empties_released_file_and_closes_descriptor(tmp_path, is_released):
+def test_closing_the_eraser_empties_a_pending_file_only_if_its_fcntl_lease_was_released(
+    tmp_path, is_released
+):
     (tmp_path / "db").write_bytes(b"value")
     with file_lease(tmp_path / "db") as reader:
         first, heir = erase(tmp_path / "db"), Eraser()
@@ -36,7 +40,7 @@ def test_closing_eraser_empties_released_file_and_closes_descriptor(tmp_path, is
 
 
 @pytest.mark.parametrize("create", [os.symlink, os.link])
-def test_erasing_symlink_or_hard_link_keeps_content_of_other_name(tmp_path, create):
+def test_erasing_a_symlink_or_hard_link_leaves_the_linked_file_intact(tmp_path, create):
     (tmp_path / "other").write_bytes(b"value")
     create(tmp_path / "other", tmp_path / "db")
     erase(tmp_path / "db")

@@ -52,7 +52,7 @@ REFUSED = {
 
 @pytest.mark.threat("T-192")
 @pytest.mark.parametrize(("filters", "reason"), list(REFUSED))
-def test_filter_error_names_secret_but_not_its_value(filters, reason):
+def test_template_filter_error_includes_the_secret_name_but_not_its_value(filters, reason):
     for value in REFUSED[filters, reason]:
         with pytest.raises(MountRefused) as refused:
             apply_filters(filters, value)
@@ -60,7 +60,7 @@ def test_filter_error_names_secret_but_not_its_value(filters, reason):
         assert refused.value.__context__.__context__ is None
 
 
-def test_dotted_field_name_error_advises_repeating_field_filter():
+def test_error_for_a_dotted_json_field_name_advises_one_field_filter_per_level():
     with pytest.raises(MountRefused, match="repeat `field` for each level"):
         apply_filters('field "a.b"', b'{"a": {"b": 1}}')
 

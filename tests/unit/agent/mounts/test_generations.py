@@ -72,7 +72,7 @@ def fail_with(error: int):
     return call
 
 
-def test_empty_directory_has_no_generation(generations: Generations) -> None:
+def test_empty_directory_has_no_published_file_generation(generations: Generations) -> None:
     generations.adopt()
     assert generations.current() is None
     assert generations.manifest() is None
@@ -82,7 +82,7 @@ def test_empty_directory_has_no_generation(generations: Generations) -> None:
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_publish_creates_data_symlink_generation_directory_and_manifest(
+def test_publishing_files_creates_a_numbered_directory_a_symlink_and_a_manifest(
     generations, tmp_path: Path, complete: bool
 ) -> None:
     publish(generations, build_file("db"), link_unchanged=True, complete=complete)
@@ -96,7 +96,9 @@ def test_publish_creates_data_symlink_generation_directory_and_manifest(
     assert generations.is_complete() is complete
 
 
-def test_superseded_generation_is_deleted_one_minute_after_first_sweep(generations, tmp_path):
+def test_old_file_generation_is_deleted_one_minute_after_cleanup_first_sees_it(
+    generations, tmp_path
+):
     publish(generations, build_file("db", b"old"), build_file("removed"))
     assert not generations.list_superseded()
     publish(generations, build_file("db", b"new"))
@@ -118,7 +120,7 @@ def test_superseded_generation_is_deleted_one_minute_after_first_sweep(generatio
         (build_file("db", mode=0o400), {"link_unchanged": True}, False),
     ],
 )
-def test_link_unchanged_reuses_only_file_with_same_content_and_mode(
+def test_publishing_reuses_an_old_file_only_if_its_content_and_mode_are_unchanged(
     generations, tmp_path: Path, after: PlainFile, options: dict, is_shared: bool
 ) -> None:
     publish(generations, build_file("db"))
@@ -151,7 +153,7 @@ def test_value_is_written_completely_despite_short_writes(generations, tmp_path,
     assert (tmp_path / "db").read_bytes() == b"value"
 
 
-def test_agent_without_chown_can_publish_only_for_its_own_group(generations, monkeypatch) -> None:
+def test_agent_without_cap_chown_can_publish_files_only_for_its_own_group(generations, monkeypatch):
     monkeypatch.setattr(os, "fchown", fail_with(errno.EPERM))
     publish(generations, build_file("db"))
     with pytest.raises(InvalidReference):
@@ -159,7 +161,9 @@ def test_agent_without_chown_can_publish_only_for_its_own_group(generations, mon
 
 
 @pytest.mark.needs_root
-def test_files_get_requested_owner_and_manifest_gets_only_group(generations, tmp_path: Path):
+def test_secret_files_get_the_requested_uid_and_gid_but_the_manifest_only_the_gid(
+    generations, tmp_path: Path
+):
     files = build_file("own", gid=OTHER), build_file("given", uid=OTHER)
     publish(generations, build_file("given"))
     publish(generations, *files, group=OTHER, link_unchanged=True)
@@ -168,7 +172,9 @@ def test_files_get_requested_owner_and_manifest_gets_only_group(generations, tmp
     assert owners == [(UID, OTHER), (OTHER, GID), (UID, OTHER), (UID, OTHER)]
 
 
-def test_clearing_leaves_only_the_socket_and_closes_every_file(generations, tmp_path) -> None:
+def test_clearing_a_secrets_directory_closes_and_removes_everything_but_its_socket(
+    generations, tmp_path
+):
     bind_socket(tmp_path / SOCKET)
     before = list_names(Path("/proc/self/fd"))
     publish(generations, build_file("db"))
@@ -178,7 +184,9 @@ def test_clearing_leaves_only_the_socket_and_closes_every_file(generations, tmp_
     assert list_names(Path("/proc/self/fd")) <= before
 
 
-def test_clearing_goes_on_after_a_failure_and_reports_it(generations, tmp_path, monkeypatch):
+def test_clearing_a_secrets_directory_continues_after_a_failure_and_reports_it(
+    generations, tmp_path, monkeypatch
+):
     publish(generations, build_file("db"))
     publish(generations, build_file("db", b"new"))
     errors = iter((errno.EBUSY, errno.EIO))
@@ -190,7 +198,9 @@ def test_clearing_goes_on_after_a_failure_and_reports_it(generations, tmp_path, 
     assert list_names(tmp_path / "..1") == list_names(tmp_path / "..2") == set()
 
 
-def test_symlink_in_generation_is_never_followed(generations, tmp_path: Path, tmp_path_factory):
+def test_symlink_inside_a_generation_directory_is_never_followed(
+    generations, tmp_path: Path, tmp_path_factory
+):
     outside = tmp_path_factory.mktemp("outside") / "file"
     outside.write_bytes(b"value")
     outside.chmod(0o400)
@@ -214,7 +224,7 @@ def test_symlink_in_generation_is_never_followed(generations, tmp_path: Path, tm
 
 
 @pytest.mark.parametrize("kind", ["link", "file"])
-def test_clear_refuses_file_or_symlink_named_like_generation(
+def test_clearing_a_mount_refuses_a_file_or_symlink_named_like_a_generation_directory(
     generations, tmp_path, tmp_path_factory, kind
 ):
     outside = tmp_path_factory.mktemp("outside")
@@ -246,7 +256,7 @@ def test_unprivileged_agent_can_replace_and_erase_read_only_files(
     assert list_names(tmp_path) == set()
 
 
-def test_value_that_is_read_back_for_a_comparison_is_wiped(generations, monkeypatch) -> None:
+def test_secret_read_from_a_file_for_comparison_is_wiped_from_memory(generations, monkeypatch):
     read_back = []
 
     def note(content: bytes) -> SecretBytes:
@@ -297,7 +307,7 @@ def test_erased_file_is_overwritten_only_if_no_reader_has_it_open(
     assert value not in fillers
 
 
-def test_adopt_keeps_published_generations_and_deletes_unfinished_ones(
+def test_restarted_agent_keeps_published_file_generations_and_deletes_unfinished_ones(
     generations, directory, tmp_path
 ):
     publish(generations, build_file("db"))
@@ -312,7 +322,9 @@ def test_adopt_keeps_published_generations_and_deletes_unfinished_ones(
     assert read_mode(tmp_path / "..2/..manifest") == 0o440
 
 
-def test_adopt_deletes_unpublished_first_generation(generations, tmp_path: Path) -> None:
+def test_restarted_agent_deletes_files_left_by_an_interrupted_first_publish(
+    generations, tmp_path: Path
+):
     (tmp_path / "..1").mkdir()
     generations.adopt()
     assert list_names(tmp_path) == set()
@@ -330,7 +342,7 @@ UPDATES = {
 
 
 @pytest.mark.parametrize("update", UPDATES)
-def test_publish_killed_at_any_step_leaves_consistent_and_erasable_files(
+def test_agent_killed_at_any_step_of_publishing_leaves_consistent_and_erasable_files(
     generations, directory, tmp_path, monkeypatch, update
 ):
     old, new = {"a": b"1", "b": b"1"}, UPDATES[update]
@@ -363,7 +375,7 @@ def test_publish_killed_at_any_step_leaves_consistent_and_erasable_files(
     assert read(tmp_path) == new
 
 
-def test_single_changed_file_is_replaced_first_and_never_becomes_symlink(
+def test_update_of_a_single_file_replaces_it_directly_without_a_temporary_symlink(
     generations, tmp_path, monkeypatch
 ):
     publish(generations, build_file("db", b"old"), build_file("key"))
@@ -397,8 +409,10 @@ def test_failed_rename_leaves_no_extra_hard_link(generations, tmp_path, monkeypa
     assert list_names(tmp_path) == {"db", "..data", "..1"}
 
 
-def test_world_readable_file_in_world_readable_directory_is_hard_link(generations, tmp_path):
-    """The Docker plugin's volumes use these modes."""
+def test_world_readable_file_in_world_readable_directory_is_published_as_a_hard_link(
+    generations, tmp_path
+):
+    """Volumes of the Docker volume plugin have world-readable files and directories."""
     tmp_path.chmod(0o755)
     generations.publish([build_file("db", mode=0o444)], b"", GID, 0o755)
     assert not (tmp_path / "db").is_symlink()
@@ -417,13 +431,17 @@ FOREIGN_ENTRIES = {
 
 
 @pytest.mark.parametrize("entry", FOREIGN_ENTRIES)
-def test_adopt_refuses_unexpected_directory_entries(generations, tmp_path: Path, entry: str):
+def test_restarted_agent_refuses_a_mount_with_unexpected_directory_entries(
+    generations, tmp_path: Path, entry: str
+):
     FOREIGN_ENTRIES[entry](tmp_path)
     with pytest.raises(MountRefused):
         generations.adopt()
 
 
-def test_adopt_refuses_secret_file_replaced_by_foreign_file(generations, tmp_path) -> None:
+def test_restarted_agent_refuses_a_mount_whose_secret_file_someone_else_replaced(
+    generations, tmp_path
+):
     publish(generations, build_file("db"))
     (tmp_path / "db").unlink()
     (tmp_path / "db").write_bytes(b"value")
@@ -432,21 +450,27 @@ def test_adopt_refuses_secret_file_replaced_by_foreign_file(generations, tmp_pat
 
 
 @pytest.mark.needs_root
-def test_adopting_refuses_a_generation_of_another_user(generations, tmp_path: Path) -> None:
+def test_restarted_agent_refuses_a_generation_directory_owned_by_another_user(
+    generations, tmp_path: Path
+):
     (tmp_path / "..1").mkdir()
     os.chown(tmp_path / "..1", OTHER, OTHER)
     with pytest.raises(MountRefused):
         generations.adopt()
 
 
-def test_adopt_deletes_complete_but_unpublished_generation(generations, tmp_path):
+def test_restarted_agent_deletes_files_that_were_fully_written_but_never_published(
+    generations, tmp_path
+):
     publish(generations, build_file("db"))
     (tmp_path / "..data").unlink()
     generations.adopt()
     assert list_names(tmp_path) == set()
 
 
-def test_adopt_finishes_interrupted_deletion_of_files(generations, tmp_path, monkeypatch):
+def test_restarted_agent_finishes_an_interrupted_deletion_of_files(
+    generations, tmp_path, monkeypatch
+):
     publish(generations, build_file("a"), build_file("b"), build_file("c"))
     publish(generations, build_file("db"), build_file("api"))
     with monkeypatch.context() as patched:
@@ -468,7 +492,7 @@ def test_adopt_finishes_interrupted_deletion_of_files(generations, tmp_path, mon
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_in_place_removal_sets_incomplete_marker_before_erasing_file(
+def test_mount_is_flagged_incomplete_before_a_required_file_is_erased(
     generations, tmp_path, monkeypatch, complete
 ):
     generations.reduce_in_place((), complete=complete)
@@ -487,7 +511,7 @@ def test_in_place_removal_sets_incomplete_marker_before_erasing_file(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_only_changed_files_are_touched_once_more_for_file_watchers(
+def test_only_changed_files_get_a_timestamp_update_to_wake_file_watchers(
     generations, directory, tmp_path, restarts
 ):
     publish(generations, build_file("db", b"old"), build_file("api"))
@@ -507,7 +531,9 @@ def test_only_changed_files_are_touched_once_more_for_file_watchers(
 
 @pytest.mark.parametrize("finish", [publish, Generations.clear, Generations.close])
 @pytest.mark.parametrize("is_dropped", [False, True])
-def test_erased_file_is_still_touched_for_file_watchers(generations, tmp_path, is_dropped, finish):
+def test_erased_file_still_gets_a_timestamp_update_to_wake_file_watchers(
+    generations, tmp_path, is_dropped, finish
+):
     publish(generations, build_file("db", b"old"))
     with (tmp_path / "db").open() as old:
         publish(generations, build_file("db", b"new"))
@@ -521,7 +547,9 @@ def test_erased_file_is_still_touched_for_file_watchers(generations, tmp_path, i
 
 
 @pytest.mark.needs_root
-def test_close_empties_erased_file_after_kernel_lease_is_released(generations, tmp_path):
+def test_closing_a_mount_empties_a_deleted_file_whose_fcntl_lease_was_released(
+    generations, tmp_path
+):
     publish(generations, build_file("db"))
     with file_lease(tmp_path / "db") as reader:
         generations.clear()

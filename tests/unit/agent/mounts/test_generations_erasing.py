@@ -71,7 +71,7 @@ def test_bind_mounted_or_open_file_is_empty_after_erasure(mount, erase, is_open)
 
 
 @pytest.mark.parametrize("erase", [sweep, drop_at_once])
-def test_bind_mounted_unchanged_file_survives_erasure_of_old_generation(mount, erase):
+def test_unchanged_bind_mounted_file_keeps_its_content_when_old_files_are_erased(mount, erase):
     place = bind_file(mount, "kept")
     erase(mount)
     assert place.read_bytes() == b"same"
@@ -79,7 +79,9 @@ def test_bind_mounted_unchanged_file_survives_erasure_of_old_generation(mount, e
 
 @pytest.mark.control("T-114", without="agent/mounts/erasing.py::_lock_out_readers")
 def test_open_during_erasure_blocks_and_then_reads_empty_file(mount, monkeypatch):
-    """The reader opens the file after it is overwritten with filler, but before it is truncated."""
+    """Erasure overwrites a file and then truncates it. A program that opens the file between these
+    steps must not read the filler bytes.
+    """
     assert read_while_overwritten(mount, bind_file(mount, "db"), monkeypatch) == b""
     publish(mount, other=VALUE)
     monkeypatch.setattr(erasing, "_lock_out_readers", lambda _fd: True)
@@ -118,7 +120,7 @@ print(sorted(seen - {b"", b"end", b"a" * 64, b"b" * 64}))
 """
 
 
-def test_reader_that_races_the_erasing_gets_a_whole_value_or_nothing(mount):
+def test_file_read_during_its_erasure_yields_the_whole_secret_or_nothing(mount):
     publish(mount, db=b"a" * 64)
     words = [sys.executable, "-I", "-c", READER, mount.path / "db"]
     with subprocess.Popen(words, stdout=subprocess.PIPE) as reader:

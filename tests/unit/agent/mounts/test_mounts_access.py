@@ -1,4 +1,4 @@
-"""Which accounts the kernel lets open a mount's files, by name and through `..data`."""
+"""Tests which users can open a service's secret files, directly or via the `..data` symlink."""
 
 import errno
 import os
@@ -52,7 +52,7 @@ def list_hard_links(path):
 
 
 def admit_by_acl(path):
-    """Let the outsider's uid enter `path` by an ACL, encoded as in linux/posix_acl_xattr.h."""
+    """Add an ACL that lets an unrelated user enter `path` (format: linux/posix_acl_xattr.h)."""
     entries = ((0x01, 7, -1), (0x02, 1, OUTSIDER), (0x04, 5, -1), (0x10, 5, -1), (0x20, 0, -1))
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
     os.setxattr(path, "system.posix_acl_access", acl)
@@ -93,7 +93,7 @@ def test_other_users_never_open_files_even_if_they_can_enter_volume(path, openin
 
 
 @pytest.mark.control("T-204", without="agent/mounts/generations.py::Generations")
-def test_hard_link_does_not_bypass_mode_of_generation_directory(path, monkeypatch):
+def test_hard_link_to_a_secret_file_does_not_bypass_directory_permissions(path, monkeypatch):
     mount = create_given_mount(path)
     OPENINGS["mode"](path)
     mount.publish(build_files())
@@ -104,7 +104,7 @@ def test_hard_link_does_not_bypass_mode_of_generation_directory(path, monkeypatc
 
 
 @pytest.mark.parametrize("opening", [*OPENINGS, "group"])
-def test_agent_start_protects_files_of_volume_with_loosened_permissions(path, opening):
+def test_starting_agent_protects_files_in_a_volume_whose_permissions_were_loosened(path, opening):
     create_given_mount(path).publish(build_files())
     OPENINGS.get(opening, lambda path: os.chown(path, -1, OUTSIDER))(path)
     assert list_openable(OUTSIDER, path) == {"public", "writable"}, "the control"
@@ -138,13 +138,15 @@ def test_custom_file_owner_can_enter_mount_only_while_it_owns_a_file(path, owner
     assert list_openable(GUEST, path) == list_openable(GUEST, path / "..1") == set()
 
 
-def test_owner_that_is_in_the_group_of_the_service_can_still_list_its_files(path):
+def test_custom_file_owner_in_the_services_group_can_still_list_the_services_files(path):
     create_kernel_mount(path).publish([build_guest_file(GUEST)])
     assert subprocess.check_output(["ls", path], user=GUEST, group=SERVICE) == b"guest\n"
 
 
 @pytest.mark.parametrize("has_acls", [True, False])
-def test_owner_change_shows_each_owner_only_its_own_version(path, monkeypatch, has_acls):
+def test_old_and_new_owner_of_a_file_can_each_read_only_their_own_version(
+    path, monkeypatch, has_acls
+):
     if not has_acls:
         monkeypatch.setattr(os, "setxattr", refuse_acls)
     mount, rename, seen = create_kernel_mount(path), os.rename, set()
@@ -168,8 +170,12 @@ def test_owner_change_shows_each_owner_only_its_own_version(path, monkeypatch, h
     assert list_hard_links(path) == set(MODES)
 
 
-def test_mount_without_acl_support_is_open_to_all_until_adopted_with_acls(path, monkeypatch):
-    """Agents up to 0.6.0 also left mounts that every user could enter."""
+def test_restarted_agent_restricts_a_world_accessible_mount_once_acls_are_available(
+    path, monkeypatch
+):
+    """Without ACL support, a file with a custom owner needs a mount that every user can enter.
+    Agents up to 0.6.0 left such mounts too.
+    """
     with monkeypatch.context() as patched, capture_logs() as logs:
         patched.setattr(os, "setxattr", refuse_acls)
         mount = create_kernel_mount(path)
@@ -188,8 +194,10 @@ def test_mount_without_acl_support_is_open_to_all_until_adopted_with_acls(path, 
 
 
 @pytest.mark.control("T-209", without="agent/mounts/access.py::admit_owners")
-def test_custom_file_owner_does_not_open_mount_to_other_users(path, monkeypatch):
-    """Without an ACL, admitting the file's owner needs a directory mode that admits every user."""
+def test_giving_a_file_a_custom_owner_does_not_let_other_users_enter_the_mount(path, monkeypatch):
+    """A file's custom owner gets access through an ACL, because a directory mode that let this user
+    in would let every user in.
+    """
     mount = create_kernel_mount(path)
     mount.publish([*build_files(), build_guest_file(GUEST)])
     assert list_openable(GUEST, path) == {"public"}
@@ -252,7 +260,7 @@ def read_at_every_step(account, file, monkeypatch):
     ],
     ids=["user-to-group", "group-to-user", "removed", "added"],
 )
-def test_account_reads_only_versions_it_owns_at_every_step_of_publish(
+def test_user_can_read_only_file_versions_that_it_owns_throughout_an_update(
     path, monkeypatch, before, after, readable
 ):
     mount = create_kernel_mount(path)
@@ -274,7 +282,7 @@ def test_new_owner_can_read_file_as_soon_as_data_symlink_changes(path, monkeypat
     assert set(zip(of_root, of_guest, strict=True)) == {(b"old", b""), (b"new", b"new")}
 
 
-def test_new_owner_gets_no_access_if_publish_fails(path, monkeypatch):
+def test_new_file_owner_gets_no_access_if_the_file_update_fails(path, monkeypatch):
     mount, rename = create_kernel_mount(path), os.rename
     mount.publish(build_files())
 
@@ -291,7 +299,9 @@ def test_new_owner_gets_no_access_if_publish_fails(path, monkeypatch):
     assert list_openable(GUEST, path) == set()
 
 
-def test_adopt_restricts_open_directory_before_creating_hard_links(path, monkeypatch):
+def test_restarted_agent_tightens_directory_permissions_before_creating_hard_links(
+    path, monkeypatch
+):
     mount = create_kernel_mount(path)
     mount.publish([File("public", SecretBytes(b"1"), GUEST, mode=0o444)])
     mount.files.chmod(access.OPEN_MODE)

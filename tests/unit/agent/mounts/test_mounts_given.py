@@ -36,7 +36,7 @@ def build_file(target: str, value: bytes, uid: int | None = None, gid: int | Non
     return File(target, SecretBytes(value), uid, gid)
 
 
-def test_files_in_given_volume_have_agents_uid_and_volumes_gid(root: Path) -> None:
+def test_files_in_operator_provided_volume_have_the_agents_uid_and_the_volumes_gid(root: Path):
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
     mount.publish([build_file("db", b"v1")])
     found = (root / "red" / "db").stat()
@@ -56,7 +56,7 @@ def test_revoked_volume_is_empty_but_stays_mounted(root: Path) -> None:
     assert list(path.iterdir()) == []
 
 
-def test_given_volume_keeps_files_and_manifest_across_agent_restart(root: Path) -> None:
+def test_operator_provided_volume_keeps_files_and_manifest_across_agent_restart(root: Path) -> None:
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     first = ServiceMount.given(path, "red")
     first.publish([build_file("db", b"v1")], b"db=1")
@@ -67,7 +67,9 @@ def test_given_volume_keeps_files_and_manifest_across_agent_restart(root: Path) 
 
 
 @pytest.mark.parametrize(("uid", "gid"), [(70, None), (None, 71), (0, GID)])
-def test_given_volume_refuses_custom_uid_or_other_gid(root: Path, uid: int | None, gid: int | None):
+def test_operator_provided_volume_refuses_files_with_a_custom_uid_or_a_different_gid(
+    root: Path, uid: int | None, gid: int | None
+):
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
     with pytest.raises(InvalidReference, match="given volume"):
         mount.publish([build_file("db", b"v1", uid, gid)])
@@ -95,8 +97,10 @@ def test_volume_with_unsafe_mount_options_is_refused_with_reason(
 
 
 @pytest.mark.threat("T-20")
-def test_a_directory_on_disk_is_refused(root: Path) -> None:
-    """Otherwise every secret would be written to disk if the operator forgot the tmpfs."""
+def test_directory_on_disk_is_refused_as_a_secrets_volume(root: Path) -> None:
+    """If an operator forgot to mount a tmpfs, accepting the plain directory would write every
+    secret to disk.
+    """
     (root / "red").mkdir()
     with pytest.raises(MountRefused, match="not the root of a mount"):
         ServiceMount.given(root / "red", "red")
@@ -105,7 +109,7 @@ def test_a_directory_on_disk_is_refused(root: Path) -> None:
 
 
 @pytest.mark.threat("T-20")
-def test_a_directory_inside_a_tmpfs_is_refused(root: Path) -> None:
+def test_subdirectory_of_a_tmpfs_is_refused_as_a_secrets_volume(root: Path) -> None:
     """Other programs could share the tmpfs, so the volume must be the root of its own mount."""
     (mount_filesystem(root / "shared", "tmpfs", OWNED) / "red").mkdir()
     with pytest.raises(MountRefused, match="not the root of a mount"):
@@ -113,7 +117,7 @@ def test_a_directory_inside_a_tmpfs_is_refused(root: Path) -> None:
 
 
 @pytest.mark.threat("T-20")
-def test_a_symlink_to_a_good_volume_is_refused(root: Path) -> None:
+def test_symlink_is_refused_as_a_secrets_volume_even_if_its_target_is_valid(root: Path) -> None:
     """Anyone who can change the symlink could redirect the secrets."""
     path = mount_filesystem(root / "blue", "tmpfs", OWNED)
     (root / "red").symlink_to(path)
@@ -123,7 +127,7 @@ def test_a_symlink_to_a_good_volume_is_refused(root: Path) -> None:
 
 @pytest.mark.threat("T-25")
 @pytest.mark.parametrize("entry", ["index.html", "db", "..data", "..1"])
-def test_volume_with_foreign_files_is_refused(root: Path, entry: str) -> None:
+def test_volume_with_files_that_the_agent_did_not_write_is_refused(root: Path, entry: str) -> None:
     """Docker copies an image's files into an empty volume; they must not pass for secrets."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / entry).write_text("planted")
@@ -132,8 +136,10 @@ def test_volume_with_foreign_files_is_refused(root: Path, entry: str) -> None:
 
 
 @pytest.mark.threat("T-25")
-def test_volume_with_foreign_symlink_is_refused(root: Path) -> None:
-    """The agent's own symlink for a file always points to the same name in `..data`."""
+def test_volume_with_a_symlink_that_the_agent_did_not_create_is_refused(root: Path) -> None:
+    """The agent only creates file symlinks of the form `NAME -> ..data/NAME`, so any other comes
+    from someone else.
+    """
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / "db").symlink_to("/etc/passwd")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -190,7 +196,7 @@ mount.drop_superseded()
 """
 
 
-def test_an_agent_without_capabilities_serves_a_volume(root: Path) -> None:
+def test_agent_without_linux_capabilities_can_write_secrets_to_a_volume(root: Path) -> None:
     """The agent is not in the volume's group; the directory's setgid bit gives files that group."""
     options = f"{MEMORY_ONLY},mode=2750,uid=10000,gid={GID}"
     path = mount_filesystem(root / "red", "tmpfs", options)
@@ -202,7 +208,7 @@ def test_an_agent_without_capabilities_serves_a_volume(root: Path) -> None:
     assert len(list(path.iterdir())) == 3
 
 
-def test_tmpfs_without_size_limit_is_rated_weak(root: Path) -> None:
+def test_tmpfs_without_size_limit_is_reported_as_weak_protection(root: Path) -> None:
     """Without a size limit, one service could use up the node's memory."""
     options = "size=0,noswap,nosuid,nodev,noexec,mode=2750"
     path = mount_filesystem(root / "red", "tmpfs", options)

@@ -60,7 +60,7 @@ def expire_leases(node, after_s=30.0):
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.threat("T-210")
-def test_detached_secret_is_erased_from_all_generations_and_others_stay(node, path, fails):
+def test_detaching_a_secret_erases_its_current_and_old_files_but_no_other_secret(node, path, fails):
     with (path / "pw").open("rb") as secret, (path / "..1/app.json").open("rb") as rendered:
         assert bool(node.apply(red(API, *[BROKEN][:fails]), **FAILING)) is fails
         assert secret.read() == rendered.read() == b""
@@ -78,7 +78,7 @@ def test_mount_is_incomplete_while_assigned_template_cannot_be_rendered(node, pa
     assert is_complete(node)
 
 
-def test_replaced_secret_stays_in_old_generation_until_target_is_detached(node, path):
+def test_old_copy_of_a_replaced_secret_stays_until_its_file_is_removed_from_the_service(node, path):
     assert node.apply(red(SWAPPED, API, template(SWAPPED)), s31=b"other") == ""
     assert find_value(path, b"hunter2") == {"..2/pw", "..2/app.json"}
     assert node.apply(red(API)) == ""
@@ -88,7 +88,7 @@ def test_replaced_secret_stays_in_old_generation_until_target_is_detached(node, 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.threat("T-33")
-def test_lease_expiry_erases_replaced_secret_from_old_generations(node, path, fails, restarts):
+def test_lease_expiry_also_erases_old_copies_of_a_replaced_secret(node, path, fails, restarts):
     assert node.apply(red(add_lease(db(2)), API, template(add_lease(db(2))))) == ""
     assert bool(node.apply(red(SWAPPED, API, *[BROKEN][:fails]), s31=b"x", **FAILING)) is fails
     if restarts:
@@ -102,7 +102,7 @@ def test_lease_expiry_erases_replaced_secret_from_old_generations(node, path, fa
     assert not expire_leases(node)
 
 
-def test_new_lease_duration_applies_although_update_fails(node, path):
+def test_new_lease_duration_applies_even_if_updating_the_services_files_fails(node, path):
     for lease_s in (30.0, 90.0):
         assert node.apply(red(add_lease(db(2), lease_s), API, BROKEN), **FAILING)
     node.restart()
@@ -112,7 +112,7 @@ def test_new_lease_duration_applies_although_update_fails(node, path):
     assert node.read("api") == b"api key"
 
 
-def test_placeholder_assignment_erases_only_secrets_known_to_be_detached(node, path):
+def test_assignment_too_large_to_send_erases_only_secrets_known_to_be_detached(node, path):
     placeholder = red(uid=-1, fault="too large")
     assert node.apply(placeholder)
     assert node.read("pw") == b"hunter2"
@@ -121,7 +121,7 @@ def test_placeholder_assignment_erases_only_secrets_known_to_be_detached(node, p
     assert node.read("api") == b"api key"
 
 
-def test_removal_needs_no_free_inode(node, path):
+def test_secret_file_can_be_removed_from_a_mount_with_no_free_inodes(node, path):
     mount = node.table.mount_of("id-red")
     for now_s in (0.0, 60.0):  # after this, no old file or reminder has an inode to free
         mount.sweep(now_s)
@@ -154,7 +154,7 @@ def test_file_under_kernel_lease_is_unlinked_at_once_and_emptied_later(node, pat
 
 
 @pytest.mark.control("T-210", without="agent/mounts/removal.py::erase_detached")
-def test_detached_secret_cannot_be_read_in_an_older_generation(node, path, monkeypatch):
+def test_detached_secret_cannot_be_read_from_a_directory_of_older_files(node, path, monkeypatch):
     assert node.apply(red(API)) == ""
     assert find_value(path, b"hunter") == set()
     monkeypatch.setattr(removal, "erase_detached", lambda *_: {})
@@ -163,7 +163,7 @@ def test_detached_secret_cannot_be_read_in_an_older_generation(node, path, monke
 
 
 @pytest.mark.control("T-211", without="agent/mounts/erasing.py::open_at_once")
-def test_file_lease_does_not_make_the_agent_wait(node, path, monkeypatch):
+def test_fcntl_lease_on_a_secret_file_does_not_block_the_agent(node, path, monkeypatch):
     def is_waiting():
         return re.search(rf"BREAKER +\w+ +{os.getpid()} ", Path("/proc/locks").read_text())
 
@@ -188,7 +188,7 @@ def test_logs_still_redact_a_detached_secret(node, path, fails):
     assert redacted(b"hunter1 or hunter2", redactor.patterns()) == b"[redacted] or [redacted]"
 
 
-def test_detaching_secret_without_manifest_removes_all_rendered_files():
+def test_detaching_a_secret_removes_all_rendered_files_if_the_mount_has_no_manifest():
     service = red(API, template(API), BROKEN)
     assert removal.find_detached(None, {"api", "app.json"}, service) == set()
     assert removal.find_detached(None, {"api", "app.json", "pw"}, service) == {"app.json", "pw"}

@@ -126,7 +126,7 @@ def test_template_with_unknown_function_is_refused(node: Node) -> None:
 
 
 @pytest.mark.threat("T-81")
-def test_a_template_inserts_the_services_own_secrets_only(node: Node) -> None:
+def test_template_can_insert_only_secrets_of_its_own_service(node: Node) -> None:
     """Another service's secret is refused even if both the template and the assignment name it."""
     blue = replace(red(FileSpec("b", "s3", "b", 1, None, None, 0o440, False)), service_id="id-blue",
                    name="blue", uid=61_002, gid=61_002)  # fmt: skip
@@ -181,7 +181,7 @@ def test_lease_expiry_keeps_rendered_file_that_uses_other_secret(node: Node) -> 
     assert {entry.name for entry in directory.iterdir() if entry.name[0] != "."} == {"api", "b.txt"}
 
 
-def test_lease_expiry_in_nearly_full_mount_keeps_other_files_and_is_reversible(node: Node) -> None:
+def test_lease_expiry_in_a_nearly_full_mount_keeps_unexpired_files_and_can_be_undone(node: Node):
     large = [replace(API, target=f"large{n}", name=f"large{n}", secret_id=f"l{n}") for n in "12345"]
     values = {f"{file.secret_id}1": file.name.encode() * 70_000 for file in large}
     lapsing = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)
@@ -198,7 +198,7 @@ def test_lease_expiry_in_nearly_full_mount_keeps_other_files_and_is_reversible(n
     assert {f"{file.secret_id}1": node.read(file.target) for file in large} == values
 
 
-def test_json_field_is_rerendered_on_rotation_and_missing_field_keeps_files(node: Node) -> None:
+def test_rotation_rerenders_a_json_field_or_keeps_the_old_files_if_the_field_is_missing(node: Node):
     def rotate(version: int, value: bytes, **texts: bytes) -> str:
         service = red(db(version), template(db(version), version=2))
         return node.apply(service, **{f"s1{version}": value}, **texts)

@@ -40,7 +40,7 @@ def test_values_are_decrypted_inside_with_block_and_wiped_after_it() -> None:
             assert again[FIRST].reveal() == b"first"
 
 
-def test_value_read_from_mount_is_reused_and_not_wiped() -> None:
+def test_secret_already_read_from_a_mount_is_reused_and_not_wiped_after_use() -> None:
     resting = {FIRST: SecretBytes(b"resting")}
     with KEYS.opening() as open_value:
         at_hand = AvailableValues(seal_values("second"), open_value, resting)
@@ -49,7 +49,7 @@ def test_value_read_from_mount_is_reused_and_not_wiped() -> None:
     assert resting[FIRST].reveal() == b"resting"
 
 
-def test_error_for_missing_value_names_secret() -> None:
+def test_error_for_a_missing_value_includes_the_secret_name() -> None:
     with KEYS.opening() as open_value:
         at_hand = AvailableValues({}, open_value, {})
         with (

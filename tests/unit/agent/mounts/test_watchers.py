@@ -1,4 +1,6 @@
-"""The agent touches changed files again to remind file watchers, which resets their access time."""
+"""After an update, the agent resets the access time of changed files, so that file watchers get a
+second event.
+"""
 
 import os
 
@@ -17,7 +19,9 @@ def publish(generations, value):
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "dropped", "erased", "restarted"])
-def test_watcher_reminder_touches_old_and_new_file_once_but_not_unchanged(tmp_path, meanwhile):
+def test_file_watchers_get_one_extra_event_for_old_and_new_copy_of_changed_files_only(
+    tmp_path, meanwhile
+):
     with linux.opened(tmp_path, os.O_RDONLY) as directory:
         generations = Generations(directory)
         publish(generations, b"old")

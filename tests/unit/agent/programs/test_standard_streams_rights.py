@@ -1,4 +1,4 @@
-"""Tests which permissions a service gets on its caller's streams, and that they are restored."""
+"""A service gets temporary permissions on the stdin, stdout and stderr that it inherits."""
 
 import os
 import stat
@@ -71,7 +71,7 @@ def read_permissions(stream):
         ("terminal", 0, (0, 0), 0),
     ],
 )
-def test_service_gets_access_only_to_pipes_opened_in_matching_direction(
+def test_service_gets_access_to_a_pipe_only_if_its_direction_fits_the_standard_stream(
     create, kind, number, owner, mode
 ):
     stream = create(kind, 0, *owner)
@@ -92,7 +92,7 @@ def test_service_gets_access_only_to_pipes_opened_in_matching_direction(
         ("terminal", 2, (RED.gid, 0o640), (RED.gid, 0o1660)),
     ],
 )
-def test_fifo_or_terminal_gets_missing_permissions_only_temporarily(
+def test_service_gets_only_temporary_permissions_on_an_inherited_fifo_or_terminal(
     create, kind, number, before, during
 ):
     stream = create(kind, before[1], gid=before[0])
@@ -113,7 +113,7 @@ def test_terminal_permissions_are_restored_whichever_service_exits_first(create,
 
 
 @pytest.mark.parametrize(("flags", "rights"), [(os.O_RDONLY, 0o4), (os.O_WRONLY, None)])
-def test_service_gets_acl_on_group_fifo_only_if_it_is_open_for_reading(
+def test_service_gets_an_acl_entry_on_a_shared_stdin_fifo_only_if_opened_for_reading(
     create, tmp_path, flags, rights
 ):
     fifo = create("fifo", 0o660)
@@ -136,7 +136,9 @@ def test_service_gets_acl_on_group_fifo_only_if_it_is_open_for_reading(
         ([("file", 0o622), ("writing end", 0o660)], [False, False]),
     ],
 )
-def test_output_is_copied_only_if_service_cannot_get_direct_access(create, outputs, copied):
+def test_agent_relays_output_only_if_the_service_cannot_open_the_stream_itself(
+    create, outputs, copied
+):
     created = [create(*output) for output in outputs]
     given = {1: created[0], 2: created[-1]}
     with replace_streams(given):
@@ -174,7 +176,7 @@ def test_terminal_has_no_group_permissions_while_its_group_changes(create, monke
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_output_of_a_service_with_logs_is_always_captured(tmp_path):
+def test_output_is_always_captured_for_a_service_with_log_collection_enabled(tmp_path):
     with replace_streams({}):
         captured = capture_output(RED._replace(log_socket=tmp_path / "logs/red/1.sock"))
         assert captured.finish(was_signalled=False) == 0

@@ -22,14 +22,14 @@ def test_plan_removes_services_before_updating_or_mounting_others() -> None:
     assert made.actions == (Remove(RED), Publish(rotated, changed=True), Mount(green))
 
 
-def test_second_service_of_a_uid_is_refused_on_kernel_mounts() -> None:
+def test_two_services_cannot_share_a_uid_if_the_agent_creates_their_mounts() -> None:
     twin = msgspec.structs.replace(BLUE, uid=RED.uid)
     made = plan([twin, RED], index_by_id(RED), share_uid=False)
     assert made.actions == ()
     assert "same uid" in made.refused[twin.service_id]
 
 
-def test_second_service_of_a_uid_is_mounted_on_given_volumes() -> None:
+def test_two_services_can_share_a_uid_on_operator_provided_volumes() -> None:
     twin = msgspec.structs.replace(BLUE, uid=RED.uid)
     assert plan([twin, RED], index_by_id(RED), share_uid=True).actions == (Mount(twin),)
 
@@ -68,7 +68,7 @@ def test_setuid_mode_is_refused() -> None:
     assert made.actions == ()
 
 
-def test_colliding_targets_are_refused() -> None:
+def test_assignment_with_colliding_file_names_is_refused() -> None:
     files = (RED.files[0], msgspec.structs.replace(RED.files[0], secret_id="other"))
     made = plan([msgspec.structs.replace(RED, files=files)], {}, share_uid=False)
     assert "share a target" in made.refused[RED.service_id]

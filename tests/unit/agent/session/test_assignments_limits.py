@@ -16,7 +16,7 @@ def test_file_uid_or_gid_outside_valid_range_is_refused(field, owner, is_refused
     assert bool(assignments.find_fault(service(owned))) == is_refused
 
 
-def test_target_tls_key_is_allowed_only_if_service_has_no_certificate():
+def test_file_may_be_named_tls_key_only_if_its_service_has_no_certificate():
     assert assignments.find_fault(service(file("tls.key", 1), certificate=True))
     assert not assignments.find_fault(service(file("tls.key", 1)))
     assert not assignments.find_fault(service(file("db", 1), certificate=True))
@@ -44,7 +44,7 @@ def test_rotation_changes_version_of_secret_file_and_templates_using_it():
     assert {target for target in before if before[target] != after[target]} == {"db", "conf"}
 
 
-def test_equal_secret_references_of_templates_share_one_object():
+def test_identical_secret_references_in_templates_share_one_object_in_memory():
     received = service(template(1), replace(template(1), target="other"), file("db", 1))
     shared = assignments.share_inserts(received)
     assert shared == received

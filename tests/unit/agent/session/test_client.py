@@ -43,7 +43,9 @@ def record_tls_contexts() -> Iterator[list[FrameType]]:
 
 
 async def test_agent_tries_every_manager_each_round_in_random_order(tmp_path, monkeypatch):
-    """Otherwise all agents of a failed manager would reconnect to the same other manager."""
+    """With a fixed order, all agents of a failed manager would reconnect to the same surviving
+    manager.
+    """
     addresses = tuple(f"127.0.0.1:{port}" for port in find_free_ports(3))
     identity = TlsPeer().identity()
     monkeypatch.setattr("strongroom.agent.session.client.REPEAT_WARNING_S", 0.0)
@@ -120,7 +122,9 @@ async def try_addresses(
     return messages, [str(line["log_level"]) for line in logged]
 
 
-async def test_dns_failure_does_not_hide_unlock_advice_for_other_manager(tmp_path, monkeypatch):
+async def test_dns_failure_for_one_manager_does_not_hide_advice_to_unlock_another(
+    tmp_path, monkeypatch
+):
     def resolve_nothing(*_arguments):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -150,7 +154,9 @@ async def refuse(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     writer.close()
 
 
-async def test_wrong_manager_address_is_reported_once_with_correct_flag(tmp_path: Path) -> None:
+async def test_wrong_manager_address_is_reported_once_and_the_correct_address_is_suggested(
+    tmp_path: Path,
+):
     authority = ClusterAuthority()
     other = ClusterAuthority()
     web = await asyncio.start_server(refuse, "127.0.0.1", 0)

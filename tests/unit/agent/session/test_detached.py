@@ -50,7 +50,9 @@ def test_certificate_remains_only_if_old_and_new_assignment_have_it(before, afte
 @pytest.mark.parametrize(
     ("newer", "loses"), [(file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
 )
-def test_replacing_or_renaming_secret_counts_as_file_loss_but_rotation_not(newer, loses):
+def test_replacing_or_renaming_a_secret_counts_as_removing_a_file_but_rotating_does_not(
+    newer, loses
+):
     assert loses_files(service(DB, API), service(newer, API)) == loses
 
 
@@ -66,7 +68,7 @@ def test_replacing_or_renaming_secret_counts_as_file_loss_but_rotation_not(newer
         (59, add_lease(SWAPPED, None), 59),
     ],
 )
-def test_same_secret_gets_new_lease_and_replaced_secret_gets_shorter_lease(
+def test_mounted_file_gets_the_new_lease_or_the_shorter_one_if_its_secret_was_replaced(
     before_s, newer, after_s
 ):
     def mounted(lease_s):
@@ -83,7 +85,7 @@ def test_unchanged_template_reference_is_reused_not_copied():
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
 
 
-def test_find_other_secrets_includes_files_rendered_from_them():
+def test_search_for_files_of_other_secrets_includes_templates_that_use_those_secrets():
     earlier = service(DB, API, template(1), CONFIG)
     assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
     assert find_other_secrets(earlier, {"db"}) == {"api"}

@@ -38,7 +38,7 @@ def list_suspended(state):
     return {assigned.service_id: assigned.fault for assigned in services if assigned.fault}
 
 
-def test_lease_expiry_drops_only_values_of_expired_file():
+def test_lease_expiry_discards_only_the_secret_values_of_the_expired_file():
     other = replace(service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other")
     state = AssignmentState(None, [service(LEASED, API), other])
     stage(state, db=10)
@@ -47,7 +47,7 @@ def test_lease_expiry_drops_only_values_of_expired_file():
     assert [key.secret_id for key in state.held()] == ["api", "long"]
 
 
-def test_shortest_lease_ignores_files_without_wipe_on_lease_loss():
+def test_shortest_lease_is_computed_only_from_files_that_are_wiped_at_lease_expiry():
     files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
     assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
 
@@ -58,7 +58,7 @@ def test_remounted_file_is_not_listed_as_expired_after_restart():
     assert state.lapsed() == {}
 
 
-def test_staged_value_counts_as_held_until_state_is_cleared():
+def test_node_reports_a_received_but_unmounted_version_until_its_state_is_cleared():
     state = AssignmentState(None, [])
     stage(state, db=10)
     assert state.held() == (version_key(DB),)
@@ -66,7 +66,7 @@ def test_staged_value_counts_as_held_until_state_is_cleared():
     assert state.held() == ()
 
 
-def test_state_lists_names_of_secrets_but_not_of_configs():
+def test_assignment_state_lists_secret_names_but_not_config_names():
     assert AssignmentState(None, [service(DB, file("conf", 1, config=True))]).names() == {
         "db": "db"
     }
@@ -77,7 +77,7 @@ def test_unchanged_assignment_is_not_stored_twice():
     assert AssignmentState(None, [known]).compact(service(DB)) is known
 
 
-def test_nothing_is_retained_of_a_service_that_is_not_mounted():
+def test_instruction_to_keep_files_is_ignored_for_a_service_that_is_not_mounted():
     retained = service(spec_number=wire.RETAINED, retained=("db",))
     assert AssignmentState(None, []).with_retained({"id": retained}) == {}
 
@@ -85,7 +85,9 @@ def test_nothing_is_retained_of_a_service_that_is_not_mounted():
 @pytest.mark.parametrize(
     ("is_assigned", "error", "spec_number"), [(True, "failed", 2), (True, "", 1), (False, "", 1)]
 )
-def test_inventory_has_the_old_file_until_an_update_is_in_place(is_assigned, error, spec_number):
+def test_node_reports_the_old_secret_version_until_the_new_one_is_mounted(
+    is_assigned, error, spec_number
+):
     state = AssignmentState(None, [service(DB)])
     accept(state, *[service(file("db", 2), spec_number=2)] * is_assigned)
     state.record_results(
@@ -103,7 +105,7 @@ def test_new_service_marked_faulty_by_manager_is_suspended():
 @pytest.mark.parametrize(
     ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
 )
-def test_suspension_ends_on_service_removal_or_change_but_not_on_placeholder(between, lasts):
+def test_failed_service_stays_suspended_until_it_is_really_changed_or_removed(between, lasts):
     state = AssignmentState(None, [service(DB)])
     fail(state, "id")
     assert state.lacks([service(API)], lambda _: True)
@@ -112,21 +114,21 @@ def test_suspension_ends_on_service_removal_or_change_but_not_on_placeholder(bet
     assert bool(list_suspended(state)) == lasts
 
 
-def test_failed_removal_is_tried_again():
+def test_failed_removal_of_a_service_is_retried():
     state = AssignmentState(None, [])
     fail(state, "id")
     state.resume(["id"])
     assert state.may_heal("id")
 
 
-def test_dropping_resent_copy_of_mounted_value_suspends_no_service():
+def test_resent_secret_over_the_memory_limit_suspends_no_service_if_already_mounted():
     state = AssignmentState(None, [service(DB)], staged_bytes=10)
     stage(state, db=11)
     assert list_suspended(state) == {}
 
 
 @pytest.mark.parametrize(("size", "fits"), [(8, True), (9, False)])
-def test_dropped_values_are_requested_again_only_if_they_fit_a_mount(size, fits):
+def test_secrets_dropped_for_lack_of_memory_are_refetched_only_if_they_fit_a_mount(size, fits):
     state = AssignmentState(None, [], staged_bytes=10, size_bytes=8)
     accept(state, service(DB, API), build_service("small"))
     stage(state, small=5, db=size)
@@ -136,7 +138,7 @@ def test_dropped_values_are_requested_again_only_if_they_fit_a_mount(size, fits)
     assert (list_suspended(state) == {}) == fits
 
 
-def test_values_dropped_after_failure_are_refetched_when_memory_is_unlimited():
+def test_secrets_dropped_after_a_service_failed_are_refetched_if_memory_is_unlimited():
     state = AssignmentState(None, [])
     accept(state, service(DB))
     stage(state, db=10)
@@ -187,7 +189,7 @@ def test_failed_update_keeps_lease_of_replaced_file_but_not_of_detached_file(tar
     assert state.shortest_lease_s() == lease_s
 
 
-def test_assignment_without_retained_secrets_is_left_unchanged():
+def test_assignment_is_used_as_sent_if_it_asks_to_keep_no_mounted_secrets():
     sent = {"id": service(fault="too large", withheld=(API,))}
     assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
 
@@ -205,7 +207,7 @@ def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
 
 
 @pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
-def test_value_dropped_after_failure_is_missing_only_if_other_service_needs_it(others):
+def test_dropped_secret_of_failed_service_counts_as_missing_only_if_another_service_uses_it(others):
     state = AssignmentState(None, [])
     stage(state, db=10)
     accept(state, service(DB))

@@ -1,4 +1,6 @@
-"""The agent reports the versions whose lease has ended, until a manager no longer retains them."""
+"""The agent keeps reporting secret versions whose lease has expired, for as long as a manager tells
+it to keep those versions.
+"""
 
 from pathlib import Path
 

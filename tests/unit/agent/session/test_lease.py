@@ -1,4 +1,4 @@
-"""Each file's lease runs from the time at which the latest granted request was sent."""
+"""A secret file's lease counts from when the agent sent its latest successful lease request."""
 
 import math
 
@@ -31,7 +31,7 @@ def test_each_file_expires_after_its_own_lease_duration(spec: FileSpec, until_s:
     assert lease.covers(spec, until_s) is (spec is KEPT)
 
 
-def test_only_files_without_lease_are_served_before_first_grant() -> None:
+def test_only_files_that_need_no_lease_are_served_until_a_manager_grants_a_lease() -> None:
     lease = Lease(None)
     lease.ask(LINK, 0.0)
     assert [lease.covers(spec, 0.0) for spec in (NODE, SHORT, LONG, KEPT)] == [
@@ -70,7 +70,7 @@ def test_duplicate_grant_or_grant_on_other_connection_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("lease_s", [0.0, -5.0, math.nan])
-def test_zero_negative_or_nan_lease_grant_covers_no_file(lease_s: float) -> None:
+def test_lease_granted_with_zero_negative_or_nan_duration_is_valid_for_no_file(lease_s: float):
     lease = Lease(None)
     lease.grant(LINK, lease.ask(LINK, 100.0), lease_s)
     assert not lease.covers(NODE, 100.0)
@@ -81,7 +81,7 @@ def test_file_with_nan_lease_duration_counts_as_expired() -> None:
 
 
 @pytest.mark.parametrize(("lease_s", "search_at_s"), [(30, 14), (60, 40)])
-def test_lease_response_is_overdue_early_enough_to_try_other_managers(lease_s, search_at_s):
+def test_lease_request_times_out_early_enough_to_try_other_managers(lease_s, search_at_s):
     lease = Lease(None)
     lease.ask(1, lease_s / 3)
     assert not lease.is_response_overdue(1, lease_s, search_at_s - 0.1)

@@ -44,13 +44,15 @@ def commit(driver: SessionDriver, *services: wire.ServiceAssignment) -> None:
     driver.publish()
 
 
-def test_revision_is_durable_before_it_is_applied() -> None:
+def test_agent_saves_the_revision_number_to_disk_before_applying_an_update() -> None:
     session = open_session(new_session())
     todo = session.on_message(1, wire.Snapshot(revision(3), ()), 0.0)
     assert list_types(todo) == [effects.SaveHighest, effects.Apply]
 
 
-def test_lost_removal_message_is_recovered_at_next_delta(driver: SessionDriver) -> None:
+def test_agent_recovers_from_a_lost_removal_message_at_the_next_incremental_update(
+    driver: SessionDriver,
+):
     (link,) = driver.wires
     commit(driver, build_service_assignment("red", ("a", 1)))
     while driver.wires[link]:
@@ -60,7 +62,9 @@ def test_lost_removal_message_is_recovered_at_next_delta(driver: SessionDriver) 
     assert driver.mounts == build_expected_mounts(driver.managers[0])
 
 
-def test_lost_values_are_requested_again_on_same_connection(driver: SessionDriver) -> None:
+def test_secret_values_lost_in_transit_are_requested_again_on_the_same_connection(
+    driver: SessionDriver,
+):
     (link,) = driver.wires
     commit(driver, build_service_assignment("red", ("a", 2), ("b", 1)))
     driver.wires[link].clear()
@@ -80,7 +84,9 @@ def test_agent_switches_away_from_manager_with_older_revision(driver: SessionDri
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
 
-def test_new_connection_with_older_revision_does_not_replace_current(driver: SessionDriver) -> None:
+def test_agent_keeps_its_connection_if_a_new_connection_offers_an_older_revision(
+    driver: SessionDriver,
+):
     ahead = driver.managers[0]
     driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
     driver.deliver(1)
@@ -92,7 +98,7 @@ def test_new_connection_with_older_revision_does_not_replace_current(driver: Ses
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
 
-def test_repeated_delta_is_ignored(driver: SessionDriver) -> None:
+def test_duplicate_incremental_update_is_ignored(driver: SessionDriver) -> None:
     (link,) = driver.wires
     commit(driver, build_service_assignment("red", ("a", 2)))
     driver.deliver(link)
@@ -183,7 +189,7 @@ def test_value_that_no_service_needs_is_dropped() -> None:
     assert set(work.values) == {VersionKey("a", 1)}
 
 
-def test_failed_service_is_acknowledged_with_its_error_and_tried_again(driver: SessionDriver):
+def test_agent_reports_a_failed_service_update_to_the_manager_and_retries_it(driver: SessionDriver):
     driver.broken_services.add("red")
     commit(driver, build_service_assignment("red", ("a", 2)))
     driver.run_without_faults(1)
@@ -256,7 +262,7 @@ def test_shortest_file_lease_sets_renewal_interval() -> None:
     assert requests_lease(10.0)
 
 
-def test_wipe_comes_before_its_acknowledgement() -> None:
+def test_agent_wipes_secrets_before_it_acknowledges_the_wipe() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     todo = session.on_message(1, wire.Wipe("evicted"), 0.0)
@@ -265,7 +271,7 @@ def test_wipe_comes_before_its_acknowledgement() -> None:
     assert todo[-1].delay_s == EVICTED_RETRY_S
 
 
-def test_first_retry_is_immediate_and_later_ones_stay_within_two_seconds() -> None:
+def test_agent_reconnects_at_once_and_then_at_intervals_of_at_most_two_seconds() -> None:
     session = new_session()
     delays = []
     for _ in range(12):
@@ -281,7 +287,9 @@ def test_first_retry_is_immediate_and_later_ones_stay_within_two_seconds() -> No
     [seal_values(("a", 1)), wire.Snapshot(revision(1), ()), wire.Lease(1, 60.0)],
     ids=lambda message: type(message).__name__,
 )
-def test_message_before_welcome_closes_connection(message: wire.FromManager) -> None:
+def test_agent_disconnects_if_the_managers_first_message_is_not_a_welcome(
+    message: wire.FromManager,
+):
     session = new_session()
     session.on_connected(1, 0.0)
     assert list_types(session.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
@@ -294,7 +302,7 @@ def test_agent_reconnects_if_manager_is_silent_for_15_seconds() -> None:
     assert list_types(session.on_tick(15.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_refused_renewal_keeps_the_session_and_waits() -> None:
+def test_session_stays_open_if_the_manager_refuses_a_certificate_renewal() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -319,7 +327,7 @@ def test_unrequested_node_certificate_is_ignored() -> None:
     assert session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0) == []
 
 
-def test_connection_after_renewal_replaces_old_one_only_after_snapshot() -> None:
+def test_connection_with_renewed_certificate_replaces_the_old_one_only_once_synced() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -332,7 +340,7 @@ def test_connection_after_renewal_replaces_old_one_only_after_snapshot() -> None
     assert session.on_message(1, wire.Snapshot(revision(9), ()), 0.0) == []
 
 
-def test_failed_connection_after_renewal_is_retried_while_old_one_stays() -> None:
+def test_agent_keeps_its_old_connection_while_retrying_with_a_renewed_certificate() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -348,10 +356,12 @@ def test_failed_connection_after_renewal_is_retried_while_old_one_stays() -> Non
         wire.ServiceCertificateRefused(RED, "unavailable"),
     ],
 )
-def test_service_certificate_response_is_forwarded_only_after_welcome(
+def test_service_certificate_response_is_accepted_only_after_the_welcome_message(
     message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
 ) -> None:
-    """A refused certificate keeps the session open; any response before `Welcome` closes it."""
+    """A manager's refusal to sign a certificate leaves the session open. Any certificate response
+    before the manager's `Welcome` message closes the session.
+    """
     session = open_session(new_session())
     assert session.on_message(1, message, 0.0) == [effects.TakeServiceCertificate(message)]
     early = new_session()
@@ -359,7 +369,7 @@ def test_service_certificate_response_is_forwarded_only_after_welcome(
     assert list_types(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_agent_keeps_older_manager_granting_no_leases_until_another_syncs() -> None:
+def test_agent_stays_with_a_manager_without_lease_support_until_synced_with_another() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(capabilities=()), 0.0)

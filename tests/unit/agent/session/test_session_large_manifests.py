@@ -75,7 +75,9 @@ def test_parts_from_lost_connection_do_not_complete_later_snapshot() -> None:
 
 
 @pytest.mark.parametrize("capabilities", [(), (wire.PARTS,)], ids=["released", "today"])
-def test_hello_and_ack_of_40_000_files_fit_into_messages(capabilities: tuple[str, ...]) -> None:
+def test_hello_and_ack_messages_for_40_000_files_stay_within_the_size_limit(
+    capabilities: tuple[str, ...],
+):
     keys = [[VersionKey(f"{s:013}{f:013}", 1) for f in range(64)] for s in range(625)]
     mounted = [
         build_service_assignment(f"s{number}", *((key.secret_id, 1) for key in own))
@@ -142,8 +144,10 @@ def test_a_failed_service_requests_its_values_when_space_is_freed() -> None:
     assert collect_faults(find_apply(todo)) == {}
 
 
-def test_values_over_memory_limit_are_dropped_and_fetched_in_rounds() -> None:
-    """Managers of earlier releases send all missing values at every resync."""
+def test_secrets_over_the_memory_limit_are_dropped_and_refetched_in_batches() -> None:
+    """Managers of earlier releases send all missing secret values at every resync, which may be
+    more than the node has memory for.
+    """
     session = Session(with_facts(FACTS, staged_bytes=2_500), None, (), None, lambda: 0.5)
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(lease_s=3_600.0), 0.0)

@@ -19,7 +19,7 @@ def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
     return [effect.request_ids for effect in todo if isinstance(effect, effects.Apply)]
 
 
-def test_request_id_is_logged_once_if_apply_succeeds() -> None:
+def test_request_id_is_logged_once_if_its_change_is_applied_successfully() -> None:
     session = open_session(new_session())
     assert list_request_ids(
         session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)
@@ -31,8 +31,10 @@ def test_request_id_is_logged_once_if_apply_succeeds() -> None:
     assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
-def test_request_id_is_logged_again_until_apply_succeeds() -> None:
-    """The ids of requests that arrive in the meantime are logged too, newest first."""
+def test_request_id_is_logged_at_each_attempt_until_its_change_is_applied() -> None:
+    """While the agent retries a failed change, it also logs the ids of later API requests, newest
+    first.
+    """
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))
@@ -60,7 +62,7 @@ def test_request_id_is_logged_when_file_waiting_for_lease_is_delivered() -> None
     assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
-def test_request_id_of_rejected_delta_is_not_logged() -> None:
+def test_request_id_of_a_rejected_update_is_not_logged() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     gap = wire.Delta(revision(7), revision(8), (), (), (FIRST,))
@@ -68,7 +70,7 @@ def test_request_id_of_rejected_delta_is_not_logged() -> None:
     assert list_request_ids(session.on_message(1, wire.Snapshot(revision(8), ()), 0.0)) == [()]
 
 
-def test_eviction_clears_pending_request_ids() -> None:
+def test_evicting_a_node_clears_its_pending_request_ids() -> None:
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))
@@ -85,7 +87,9 @@ def test_eviction_clears_pending_request_ids() -> None:
     ids=["none", "short", "long", "huge", "upper", "digits", "line", "other"],
 )
 def test_malformed_request_id_is_not_logged(hostile: str) -> None:
-    """The snapshot is still applied, and its valid request ids are logged."""
+    """One malformed request id does not stop the agent from applying a manager's snapshot, or from
+    logging the valid ids in it.
+    """
     session = open_session(new_session())
     snapshot = wire.Snapshot(revision(1), (), (hostile, FIRST, hostile))
     read = wire.decode_from_manager(wire.encode(snapshot))

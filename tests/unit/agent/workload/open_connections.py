@@ -44,7 +44,9 @@ class Client:
         return data
 
     async def response(self):
-        """Return the status, the value if there is one, and whether the connection stays open."""
+        """Read an HTTP response; return its status, any secret value in it, and whether the
+        connection stays open.
+        """
         while b"\r\n\r\n" not in self.received:
             assert await self.receive_more()
         head, _, self.received = self.received.partition(b"\r\n\r\n")

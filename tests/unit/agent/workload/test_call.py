@@ -1,4 +1,6 @@
-"""Tests the client of the local socket protocol, whose fast path must agree with `json`."""
+"""Tests the client of the agent's socket, whose own fast JSON handling must agree with the `json`
+module.
+"""
 
 import contextlib
 import json

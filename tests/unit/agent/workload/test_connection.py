@@ -43,7 +43,9 @@ def keep_alive():
 
 @pytest.mark.threat("T-173")
 @pytest.mark.control("T-173", without="agent/workload/connection.py::_expects_another_request")
-async def test_forked_client_gets_wrong_secret_only_if_connection_stays_open(sockets, monkeypatch):
+async def test_closing_after_each_response_keeps_a_forked_client_from_reading_the_wrong_secret(
+    sockets, monkeypatch
+):
     command = [PYTHON, "-IS", "-c", FORKING, sockets.server.socket_path("red")]
     assert await asyncio.to_thread(subprocess.check_output, command, timeout=60) == b"red"
     monkeypatch.setattr(connection.Connection, "_expects_another_request", lambda _self: True)
@@ -63,7 +65,7 @@ async def test_forked_client_gets_wrong_secret_only_if_connection_stays_open(soc
     ],
     ids=["plain", "library", "keep-alive", "no CR", "blank lines", "C string", "half a request"],
 )
-async def test_connection_ends_with_the_response_to_its_only_request(sockets, sent):
+async def test_connection_with_a_single_request_is_closed_after_the_response(sockets, sent):
     client = sockets.connect().send(sent)
     assert await client.response() == (200, "red", False)
     assert await client.has_ended()

@@ -70,7 +70,9 @@ def connect():
 
 @pytest.mark.parametrize("keep_alive", [False, True])
 @pytest.mark.parametrize("sent", [LINE, build_request()], ids=["line", "http"])
-async def test_only_an_allowed_uid_gets_a_value_in_either_protocol(connect, sent, keep_alive):
+async def test_only_an_allowed_uid_gets_a_secret_over_http_or_the_native_protocol(
+    connect, sent, keep_alive
+):
     allowed = connect(keep_alive=keep_alive)
     assert allowed.step(sent).endswith(VALUE)
     assert allowed.connection.is_finished == (sent == LINE or not keep_alive)
@@ -82,7 +84,7 @@ async def test_only_an_allowed_uid_gets_a_value_in_either_protocol(connect, sent
 
 
 @pytest.mark.parametrize("is_allowed", [False, True])
-async def test_head_gets_no_body(connect, is_allowed):
+async def test_response_to_a_head_request_has_no_body(connect, is_allowed):
     assert connect(is_allowed=is_allowed).step(build_request(method="HEAD")).endswith(b"\r\n\r\n")
 
 

@@ -52,7 +52,9 @@ def api(tmp_path: Path) -> Iterator[LocalApi]:
         ("plain", b"plain"),
     ],
 )
-def test_file_is_found_by_target_or_by_secret_name(api: LocalApi, name: str, value: bytes) -> None:
+def test_secret_file_is_found_by_file_name_or_by_secret_name(
+    api: LocalApi, name: str, value: bytes
+):
     assert api.get("id-red", name).reveal() == value
 
 

@@ -1,4 +1,6 @@
-"""Tests the pidfd that identifies a socket's peer. test_server_attestation.py tests access."""
+"""Tests how the agent identifies a socket's client process by pidfd. For access control, see
+test_server_attestation.py.
+"""
 
 import os
 import socket
@@ -26,7 +28,7 @@ def test_peer_attestation_leaks_no_descriptor(connection) -> None:
     assert set(os.listdir("/proc/self/fd")) <= before  # noqa: PTH208
 
 
-def test_older_kernel_without_a_pidfd_still_attests_the_uid(connection, monkeypatch) -> None:
+def test_peer_uid_is_still_verified_on_a_kernel_without_pidfd_support(connection, monkeypatch):
     monkeypatch.setattr(linux, "peer_pidfd", lambda _connection: None)
     with attested(connection, frozenset({os.geteuid()})) as peer:
         assert peer.pidfd is None
@@ -35,7 +37,9 @@ def test_older_kernel_without_a_pidfd_still_attests_the_uid(connection, monkeypa
 
 
 def test_peer_that_the_kernel_reports_as_reaped_is_refused(connection, monkeypatch) -> None:
-    """The error is simulated, because newer kernels return a pidfd even for a reaped process."""
+    """Some kernels return an error when asked for the pidfd of a reaped process. Newer ones do not,
+    so the test simulates that error.
+    """
 
     def fail(_connection: socket.socket) -> int:
         raise ProcessLookupError

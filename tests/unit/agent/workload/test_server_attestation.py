@@ -53,19 +53,21 @@ async def send(path: Path, raw: bytes) -> dict[str, object]:
         writer.close()
 
 
-async def test_socket_returns_binary_and_largest_values_unchanged(workload: WorkloadServer) -> None:
+async def test_socket_returns_binary_and_maximum_size_secrets_unchanged(workload: WorkloadServer):
     path = workload.socket_path("red")
     assert await call_socket(path, "get", "db") == b"red\x00\xff\n"
     assert await call_socket(path, "get", "big") == b"x" * 511_999
 
 
-async def test_ls_names_the_services_own_secrets(workload: WorkloadServer) -> None:
+async def test_ls_request_lists_the_secrets_of_the_calling_service(workload: WorkloadServer):
     rows = json.loads(await call_socket(workload.socket_path("red"), "ls"))
     assert [row["name"] for row in rows] == ["big", "db"]
 
 
 async def test_missing_secret_gives_permission_denied(workload: WorkloadServer) -> None:
-    """Missing and forbidden secrets look alike, so a service cannot learn other services' names."""
+    """Missing and forbidden secrets give the same error, so a service cannot learn the names of
+    other services' secrets.
+    """
     with pytest.raises(Refused) as refusal:
         await call_socket(workload.socket_path("red"), "get", "nope")
     assert refusal.value.code == "permission_denied"
@@ -123,7 +125,7 @@ asyncio.run(main())
 
 
 @pytest.mark.needs_root
-async def test_an_agent_without_capabilities_serves_a_volumes_socket() -> None:
+async def test_agent_without_linux_capabilities_can_serve_a_socket_in_a_volume() -> None:
     """The socket inherits the group of its setgid directory, so only that group can connect."""
     with reachable_directory() as parent:
         directory = parent / "red"
@@ -146,7 +148,7 @@ async def test_an_agent_without_capabilities_serves_a_volumes_socket() -> None:
 
 
 def get_as(uid: int, gid: int, path: Path) -> str:
-    """Ask for `db` as another user; return whatever that user sees."""
+    """Request the secret `db` from a socket as the given user, and return the outcome."""
     identity = ["setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups"]
     script = (
         "import socket, sys\n"
@@ -185,8 +187,10 @@ async def test_malformed_requests_are_refused(workload: WorkloadServer, raw: byt
     assert await call_socket(path, "get", "db") == b"red\x00\xff\n"
 
 
-async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer) -> None:
-    """A live socket is not taken over; a dead one is replaced."""
+async def test_second_agent_cannot_use_the_socket_directory_of_a_running_agent(
+    workload: WorkloadServer,
+):
+    """An agent replaces an existing socket file only if no process is listening on it."""
     path = workload.socket_path("red")
     other = WorkloadServer(path.parents[2], InMemoryLocalApi({"red": {"db": b"new"}}))
     with pytest.raises(AlreadyExists, match="another agent"):
@@ -199,7 +203,7 @@ async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer
     await other.close_all()
 
 
-async def test_control_socket_describes_services_to_root(tmp_path: Path) -> None:
+async def test_control_socket_describes_services_to_the_root_user(tmp_path: Path) -> None:
     """The socket has mode 0600, returns the agent's status, and reports an unknown service."""
     control = ControlServer(tmp_path / "run", lambda _: None, lambda: {"services": 0})
     await control.start()
@@ -242,7 +246,7 @@ def test_running_peer_is_attested_and_exited_peer_is_refused() -> None:
                 pass
 
 
-def test_attestation_without_free_descriptors_gives_too_many_requests() -> None:
+def test_client_gets_too_many_requests_error_if_agent_has_no_descriptor_to_identify_it() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ours, theirs:
@@ -267,7 +271,7 @@ def test_a_uid_that_is_not_allowed_is_refused() -> None:
 
 
 def test_workload_client_imports_no_cluster_module() -> None:
-    """`agent.workload.call` imports the standard library alone."""
+    """The client that services use to fetch secrets must need only the standard library."""
     names = "[m for m in sys.modules if 'cluster' in m]"
     script = f"import sys, strongroom.agent.workload.call; print({names})"
     root = Path(strongroom.agent.workload.call.__file__).parents[3]

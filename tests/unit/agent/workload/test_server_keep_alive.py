@@ -1,4 +1,6 @@
-"""HTTP connections that stay open: framing, turns, limits, and the caller's identity."""
+"""Tests HTTP keep-alive on the agent's sockets: request framing, fairness between clients, limits,
+and caller identity.
+"""
 
 import asyncio
 import contextlib
@@ -199,7 +201,9 @@ async def test_busy_connections_do_not_starve_other_connections_or_services(sock
 
 
 @pytest.mark.threat("T-174")
-async def test_unread_responses_are_limited_and_delay_only_same_service(sockets):
+async def test_client_that_reads_no_responses_has_a_bounded_buffer_and_delays_no_other_service(
+    sockets,
+):
     clients = [sockets.connect().send(build_request("big")) for _ in range(20)]
     await run_loop()
     assert len(sockets.served) == server.MAX_UNSENT_BYTES // len(BIG) + 1
@@ -255,7 +259,7 @@ async def test_queued_request_is_refused_after_connecting_process_exits(sockets)
 
 @pytest.mark.threat("T-173")
 @pytest.mark.control("T-173", without="agent/workload/peers.py::attested")
-async def test_connection_outlives_connecting_process_only_without_attestation(
+async def test_connection_outlives_the_process_that_opened_it_only_if_peer_checks_are_disabled(
     sockets, monkeypatch
 ):
     def anybody(_socket, _allowed):

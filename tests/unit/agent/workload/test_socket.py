@@ -32,9 +32,10 @@ async def start_sockets(config: AgentConfig, **services: ServiceAssignment) -> S
 
 
 async def test_restarted_agent_reuses_socket_directory(config: AgentConfig) -> None:
-    """Running programs have the directory mounted, and must find the new socket in it.
+    """Running programs have their service's socket directory mounted, so a restarted agent must
+    create its new socket there.
 
-    That includes directories from agents that did not yet know service ids.
+    This also applies to directories created by older agents, which recorded no service id.
     """
     first = await start_sockets(config, red=WEB)
     directory = config.run_dir / "workload" / "web"
@@ -65,7 +66,9 @@ async def test_new_service_with_same_name_gets_new_socket_directory_after_restar
 async def test_undeletable_socket_directory_is_not_reused_by_new_service(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A mount inside the directory can block its removal. No socket is safer than a shared one."""
+    """A mount inside an old service's socket directory can block its removal. The new service then
+    gets no socket, which is safer than sharing one with the old service.
+    """
     sockets = await start_sockets(config, red=WEB)
 
     def busy(_path: Path) -> None:
@@ -83,7 +86,9 @@ async def test_undeletable_socket_directory_is_not_reused_by_new_service(
 
 
 @pytest.mark.needs_root
-async def test_new_owner_gets_a_new_socket_in_the_same_directory(config: AgentConfig) -> None:
+async def test_changing_a_services_gid_recreates_its_socket_in_the_same_directory(
+    config: AgentConfig,
+):
     sockets = await start_sockets(config, red=WEB)
     path = config.run_dir / "workload" / "web" / "workload.sock"
     directory = path.parent.stat().st_ino

@@ -61,7 +61,7 @@ def test_backup_create_in_a_directory_names_the_file_after_the_time(
     assert path.name.endswith("Z.backup")
 
 
-def test_backup_create_since_sends_revision_and_digest_of_an_intact_base(
+def test_incremental_backup_request_has_the_revision_and_digest_of_an_intact_base(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -78,7 +78,7 @@ def test_backup_create_since_sends_revision_and_digest_of_an_intact_base(
     assert not (tmp_path / "c").exists()
 
 
-def test_backup_ls_and_verify_match_an_increment_with_its_base(run: Run, tmp_path: Path) -> None:
+def test_backup_ls_and_verify_match_an_incremental_backup_with_its_base(run: Run, tmp_path: Path):
     for path in (WHOLE, INCREMENT):
         shutil.copy(path, tmp_path)
     rows = json.loads(run("backup", "ls", str(tmp_path), "--format", "json").out)
@@ -192,7 +192,7 @@ def test_writing_a_recovery_key_into_a_git_checkout_warns(
     assert "checkout;" not in run("backup", "key", "create", "--output", str(tmp_path / "key")).err
 
 
-def test_backup_key_rm_names_the_manager_whose_schedule_makes_the_next_backup(
+def test_removing_a_recovery_key_says_which_manager_makes_the_next_scheduled_backup(
     run: Run, manager: Canned
 ) -> None:
     manager.on("DELETE /v1/recovery-keys/abc", (200, {"id": "abc"}))
@@ -221,7 +221,7 @@ def test_backup_create_on_a_full_disk_reports_the_space_needed(
         assert (disk / "today").read_bytes() == CONTENT
 
 
-def test_backup_create_since_warns_if_an_earlier_backup_is_missing(
+def test_creating_an_incremental_backup_warns_if_an_earlier_backup_is_missing(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -231,7 +231,7 @@ def test_backup_create_since_warns_if_an_earlier_backup_is_missing(
 
 
 @pytest.mark.needs_root
-def test_increment_of_scheduled_backup_gets_its_owner_or_warns_if_elsewhere(
+def test_incremental_backup_inherits_owner_of_scheduled_base_or_warns_if_saved_elsewhere(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -270,7 +270,7 @@ def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: 
     assert "only one backup or key" in both.err
 
 
-def test_increment_is_verified_from_a_named_pipe(run: Run) -> None:
+def test_incremental_backup_can_be_verified_from_a_named_pipe(run: Run) -> None:
     """The shell's process substitution, `<(...)`, passes a pipe as a path."""
     with subprocess.Popen(["cat", INCREMENT], stdout=subprocess.PIPE) as source:
         pipe = f"/dev/fd/{source.stdout.fileno()}"

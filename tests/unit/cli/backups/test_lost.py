@@ -8,7 +8,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 
-def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
+def test_discarding_versions_lost_in_a_restore_warns_of_secrets_that_revert_to_old_values(
     run: Run, manager: Canned, context: Context
 ) -> None:
     rows = [
@@ -22,7 +22,7 @@ def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
     assert "go back to the store's value of db;" in done.err
 
 
-def test_lost_version_that_no_node_holds_is_marked_and_discarded_without_warning(
+def test_version_missing_from_backup_and_all_nodes_is_flagged_and_discarded_without_warning(
     run, manager, context
 ):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": MUST_ROTATE, "held": []}
@@ -32,7 +32,9 @@ def test_lost_version_that_no_node_holds_is_marked_and_discarded_without_warning
     assert "go back" not in run("backup", "lost", "--discard", "db").err
 
 
-def test_backup_lost_lists_secrets_that_nodes_would_get_once_admitted(run, manager, context):
+def test_backup_lost_command_lists_secrets_that_nodes_would_get_if_readmitted(
+    run, manager, context
+):
     pay = {"service": "pay", "secrets": ["card:1"], "configs": [], "certificate": False}
     new = [
         {**pay, "node": "n1", "placed": True, "reported": True},
@@ -51,7 +53,9 @@ def test_backup_lost_lists_secrets_that_nodes_would_get_once_admitted(run, manag
     assert json.loads(run("backup", "lost", "--new", "--format", "json").out) == new
 
 
-def test_backup_lost_new_advises_an_upgrade_on_an_older_manager(run, manager, context):
+def test_new_flag_of_backup_lost_command_advises_an_upgrade_if_the_manager_is_too_old(
+    run, manager, context
+):
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
     done = run("backup", "lost", "--new")
     assert done.code == 1
@@ -66,7 +70,7 @@ def test_advice_to_rotate_old_passwords_goes_to_standard_error(run, manager, con
     assert done.err.endswith("\n  strongroom secret rotate db --generate\n")
 
 
-def test_backup_lost_does_not_report_a_running_rotation_as_paused(run, manager, context):
+def test_backup_lost_command_does_not_report_a_running_rotation_as_paused(run, manager, context):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": ROTATING, "detail": ""}
     manager.on("POST /v1/lost-versions/rotate", (200, {"lost": [row], "paused": True}))
     assert "paused" not in run("backup", "lost", "--rotate").err

@@ -36,7 +36,7 @@ def _list_requests(admin: Canned) -> list[str]:
     return [f"{request.method} {request.path}" for request in admin.requests]
 
 
-def test_recover_quorum_accepts_no_consent_from_a_pipe(
+def test_recover_quorum_refuses_a_confirmation_from_piped_input(
     run: Run, admin: Canned, words: tuple[str, ...]
 ) -> None:
     done = run(*words, stdin=b"data may be lost\n")
@@ -47,7 +47,7 @@ def test_recover_quorum_accepts_no_consent_from_a_pipe(
     assert _list_requests(admin) == ["GET /admin/lost-quorum"]
 
 
-def test_recover_quorum_warns_that_another_reachable_manager_is_removed(
+def test_recover_quorum_warns_that_it_will_remove_a_manager_that_is_still_reachable(
     run: Run, admin: Canned, words: tuple[str, ...]
 ) -> None:
     voters = ["a:1", "b:1", "c:1", "d:1"]
@@ -86,7 +86,7 @@ def test_recover_quorum_with_yes_skips_the_prompt(
 
 
 @pytest.mark.parametrize("flags", [(), ("--await-admission",)])
-def test_prompt_recommends_await_admission_but_only_the_flag_enables_it(
+def test_recover_quorum_recommends_the_await_admission_flag_but_does_not_imply_it(
     run, admin, words, flags, monkeypatch
 ):
     monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
@@ -95,7 +95,9 @@ def test_prompt_recommends_await_admission_but_only_the_flag_enables_it(
     assert json.loads(admin.requests[-1].body).get("await_admission", False) == bool(flags)
 
 
-def test_recover_quorum_prints_admit_commands_left_from_an_earlier_recovery(run, admin, words):
+def test_recover_quorum_prints_how_to_readmit_members_suspended_by_an_earlier_recovery(
+    run, admin, words
+):
     right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}
     review = {
         "rights": [right],

@@ -46,7 +46,7 @@ def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
     manager.on("GET /v1/rollouts/r1", *((200, response) for response in progress))
 
 
-def test_staged_rotate_polls_for_changes_and_prints_each_new_task_state(
+def test_secret_rotate_polls_a_staged_rollout_and_prints_each_new_task_state(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(
@@ -71,7 +71,7 @@ def test_staged_rotate_polls_for_changes_and_prints_each_new_task_state(
 
 
 @pytest.mark.parametrize(("state", "code"), [("running", 4), ("paused", 6)])
-def test_unfinished_rotate_names_files_that_a_node_retains_as_the_cause(
+def test_secret_rotate_says_if_its_rollout_is_blocked_by_a_node_that_keeps_an_old_file(
     run: Run, manager: Canned, context: Context, state: str, code: int
 ) -> None:
     stub_rotation(
@@ -209,7 +209,7 @@ def test_service_create_validates_and_sends_update_and_health_flags(
     assert "need a health check" in alone.err
 
 
-def test_service_update_keeps_policy_and_health_fields_that_have_no_flag(
+def test_service_update_keeps_policy_and_health_settings_whose_flags_are_omitted(
     run: Run, manager: Canned, context: Context
 ) -> None:
     timing = {"interval_s": 3.0, "timeout_s": 4.0, "retries": 2, "replace_after_s": 0.0}
@@ -264,7 +264,10 @@ class Terminal(io.StringIO):
 
 
 def open_terminal(monkeypatch: pytest.MonkeyPatch) -> Terminal:
-    """Send stdout and stderr to a new fake terminal. In a fixture, pytest would undo this."""
+    """Send stdout and stderr to a new fake terminal.
+
+    This is not a fixture, because pytest resets both streams between setup and the test.
+    """
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
     monkeypatch.setattr(sys, "stdout", terminal)
@@ -338,7 +341,7 @@ def stub_slow_rollback(manager: Canned) -> None:
     )
 
 
-def test_bars_are_drawn_on_a_terminal_and_removed(
+def test_progress_bars_are_drawn_on_a_terminal_and_erased_at_the_end(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal = open_terminal(monkeypatch)

@@ -56,7 +56,7 @@ def test_ca_rotate_prints_each_step_and_waits_through_an_outage(run: Run, manage
 @pytest.mark.usefixtures("context")
 @pytest.mark.parametrize("role", ["control", "workload"])
 @pytest.mark.parametrize(("flags", "code"), [(("--detach",), 0), ((), 130)])
-def test_detach_or_ctrl_c_advises_a_rerun_only_for_the_control_ca(
+def test_detached_or_interrupted_ca_rotate_advises_a_rerun_only_for_the_control_plane_ca(
     run, manager, monkeypatch, role, flags, code
 ):
     def press_ctrl_c(_seconds):
@@ -72,7 +72,7 @@ def test_detach_or_ctrl_c_advises_a_rerun_only_for_the_control_ca(
 
 
 @pytest.mark.usefixtures("context")
-def test_repeated_ca_rotate_root_waits_without_starting_another_rotation(
+def test_repeated_request_to_rotate_the_root_ca_waits_for_the_running_rotation(
     run: Run, manager: Canned
 ) -> None:
     unfinished = build_authority_list(3)

@@ -1,4 +1,6 @@
-"""Commands that use the admin socket or the join listener: requests, key files and failures."""
+"""Tests commands such as `init`, `unlock`, `join` and `enrol`: their requests, key files and
+failures.
+"""
 
 import contextlib
 import json
@@ -276,7 +278,7 @@ def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, adm
 
 
 @pytest.mark.parametrize("disk", ["sealed", "open"])
-def test_status_prints_a_caveat_only_if_it_reports_the_disk_as_sealed(
+def test_status_prints_a_caveat_only_when_it_says_that_a_stolen_disk_is_unreadable(
     run: Run, admin: Canned, disk: str
 ) -> None:
     how = {"by": "tpm", "stolen_disk": disk, "stolen_machine": "open", "root": "open"}
@@ -286,7 +288,7 @@ def test_status_prints_a_caveat_only_if_it_reports_the_disk_as_sealed(
     assert done.out.splitlines()[-1].split() == ["m1", *how.values()]
 
 
-def test_status_of_restored_cluster_shows_current_and_previous_incarnation(
+def test_status_of_restored_cluster_shows_store_ids_from_before_and_after_the_restore(
     run: Run, admin: Canned
 ) -> None:
     cluster = {"incarnation": "2.b", "previous_incarnation": "1.a", "managers": [], "findings": []}
@@ -315,7 +317,7 @@ def test_operator_renew_on_admin_socket_updates_the_expired_context(
 
 @pytest.fixture
 def join_listener(authority: ClusterAuthority) -> Iterator[Canned]:
-    """A canned join listener, which needs no client certificate and enrols the operator bob."""
+    """A fake manager endpoint that enrols the operator bob without a client certificate."""
     served = authority.issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
 
@@ -343,7 +345,7 @@ def test_context_flag_may_precede_init_and_enrol(
 
 
 @pytest.mark.threat("T-11")
-def test_enrol_refuses_trust_bundle_whose_root_the_token_does_not_pin(
+def test_enrol_refuses_a_trust_bundle_whose_root_ca_does_not_match_the_token(
     run: Run, files: ContextFiles, join_listener: Canned, authority: ClusterAuthority, token: str
 ) -> None:
     other = ClusterAuthority(authority.trust_domain)

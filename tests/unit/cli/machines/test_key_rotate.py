@@ -1,4 +1,6 @@
-"""`strongroom key rotate` starts one epoch, shows its progress, and works with older managers."""
+"""`strongroom key rotate` rotates the store's encryption keys once, shows its progress, and works
+with older managers.
+"""
 
 import pytest
 
@@ -15,7 +17,7 @@ def build_progress(number: int) -> tuple[int, object]:
     return 200, {"epoch": 2, "left": number}
 
 
-def test_key_rotate_starts_one_epoch_and_logs_progress_despite_lost_responses(
+def test_key_rotate_rotates_only_once_and_logs_progress_despite_lost_responses(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key, "LOG_EVERY_S", 0.0)

@@ -1,4 +1,6 @@
-"""`strongroom key rotate --root` follows a rotation that has already started."""
+"""`strongroom key rotate --root` shows the progress of a root key rotation that has already
+started.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""`strongroom manager rm` while the storage engine is slow to remove the member."""
+"""Tests `strongroom manager rm` when etcd is slow to remove the manager from its cluster."""
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned

@@ -1,4 +1,4 @@
-"""The layout of `strongroom status` on a terminal, for the report of a real manager."""
+"""Tests how `strongroom status` lays out a real manager's status report on a terminal."""
 
 import re
 import sys
@@ -30,7 +30,9 @@ NEW_FIELDS = {"code", "problem", "step", "see"}
 async def unhealthy_cluster(
     tmp_path: Path, clock: ManualClock, seed: int
 ) -> AsyncIterator[InitialisedCluster]:
-    """A cluster with 40 exposed secrets, a failing service, and its node and managers down."""
+    """A cluster with 40 compromised secrets and a failing service, whose node and managers are
+    down.
+    """
     async with initialise_cluster(tmp_path, clock, seed) as founded:
         for stored in (build_secret_record(name, 1) for name in NAMES):
             stolen = msgspec.structs.replace(stored.versions[0], exposed_at=1.0, exposed_by="n1")
@@ -68,7 +70,7 @@ def show_status(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
 
 
 @pytest.mark.parametrize("width", [80, 120])
-async def test_status_fits_the_terminal_and_names_every_exposed_secret(
+async def test_status_fits_the_terminal_and_lists_every_compromised_secret(
     unhealthy_cluster: InitialisedCluster, show_status, width: int
 ) -> None:
     shown = show_status(await read_status(unhealthy_cluster), width=width)
@@ -104,7 +106,7 @@ async def test_suggested_commands_repeat_the_context_flag(
     assert plain == {"setup", "unlock", "status --admin-socket"}
 
 
-async def test_status_counts_the_exposed_secrets_that_it_does_not_list(
+async def test_status_counts_the_compromised_secrets_that_it_does_not_list(
     unhealthy_cluster: InitialisedCluster, show_status, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     of_another_team = show_status(await read_status(unhealthy_cluster, cluster.RED))
@@ -114,10 +116,12 @@ async def test_status_counts_the_exposed_secrets_that_it_does_not_list(
     assert "More exposed secrets: 15." in show_status(await read_status(unhealthy_cluster))
 
 
-async def test_findings_without_a_code_are_shown_in_full(
+async def test_status_shows_the_full_text_of_problems_that_have_no_identifying_code(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
-    """Managers up to 0.4.0 send findings without a code."""
+    """Managers up to 0.4.0 report cluster problems as text, without a code that identifies the kind
+    of problem.
+    """
     status = await read_status(unhealthy_cluster)
     del status["exposed"]
     status["findings"] = [
@@ -141,7 +145,7 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
     assert run("status", "--format", "table").out == piped  # still on the terminal
 
 
-async def test_status_explains_the_assumption_behind_the_word_sealed(
+async def test_status_states_what_it_assumes_when_it_calls_a_stolen_disk_unreadable(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     assert '"sealed" assumes that no unlock key was ever written' in show_status(

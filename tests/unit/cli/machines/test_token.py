@@ -65,7 +65,7 @@ def test_refused_request_leaves_no_empty_token_file(
     assert not (tmp_path / "token").exists()
 
 
-def test_token_lost_with_its_response_prints_the_command_to_remove_it(
+def test_lost_response_to_token_creation_prints_a_command_to_remove_the_token(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/tokens", (0, None), (201, {**MADE, "token": None}))
@@ -138,6 +138,6 @@ def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     assert done.code == 0
 
 
-def test_operator_rm_names_leftover_tokens_that_an_older_manager_reports(run, manager, context):
+def test_operator_rm_lists_leftover_tokens_that_an_older_manager_reports(run, manager, context):
     manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
     assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err

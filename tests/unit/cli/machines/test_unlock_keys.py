@@ -20,7 +20,7 @@ def current_context(files: ContextFiles, authority: ClusterAuthority, manager: C
     files.use("lab")
 
 
-def test_key_unlock_add_saves_the_key_and_does_not_send_it(
+def test_adding_an_unlock_key_saves_it_locally_and_does_not_send_it(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("PUT /v1/unlock-keys/bob", (201, {"name": "bob", "id": "abc"}))
@@ -39,7 +39,7 @@ def test_key_unlock_add_saves_the_key_and_does_not_send_it(
     assert path.read_bytes().strip() == key.text().reveal()
 
 
-def test_key_unlock_verify_reports_validity_without_sending_the_key(
+def test_verifying_an_unlock_key_reports_its_validity_without_sending_it(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     key = tmp_path / "key"
@@ -54,7 +54,7 @@ def test_key_unlock_verify_reports_validity_without_sending_the_key(
     assert "it was removed, and still opens m1" in refused.err
 
 
-def test_key_unlock_rm_names_managers_that_the_key_still_opens(run: Run, manager: Canned):
+def test_removing_an_unlock_key_lists_managers_that_it_can_still_unlock(run: Run, manager: Canned):
     manager.on("DELETE /v1/unlock-keys/bob", (200, {"name": "bob"}))
     manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [], "waiting": ["m3"]}))
     done = run("key", "unlock", "rm", "bob")

@@ -9,7 +9,7 @@ NO_ROUTE = (404, {"code": "not_found", "message": "there is no such path; see /o
 
 
 @pytest.mark.usefixtures("context")
-def test_upgrade_finish_names_a_manager_that_runs_an_earlier_release(
+def test_upgrade_finish_command_reports_a_manager_that_runs_an_earlier_release(
     run: Run, manager: Canned
 ) -> None:
     manager.on("POST /v1/upgrade/finish", NO_ROUTE)

@@ -1,4 +1,6 @@
-"""Context files: their permissions, which context is chosen, and damaged files."""
+"""Tests the files that store an operator's cluster address and credentials (contexts): permissions,
+selection and damage.
+"""
 
 import json
 import os
@@ -57,7 +59,7 @@ def test_command_without_a_context_says_how_to_enrol(run: Run, home: Path) -> No
     assert "run `strongroom operator enrol --manager HOST` with a token" in done.err
 
 
-def test_context_flag_overrides_environment_which_overrides_context_use(
+def test_context_is_chosen_by_flag_then_environment_then_saved_default(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
@@ -167,7 +169,7 @@ def test_relative_xdg_config_home_is_ignored(tmp_path: Path) -> None:
     assert settings.directory == tmp_path / ".config" / "strongroom"
 
 
-def test_context_keeps_a_given_address_that_managers_do_not_advertise(
+def test_context_keeps_a_user_supplied_address_that_managers_do_not_advertise(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     """An operator behind NAT cannot reach the addresses that the managers advertise."""
@@ -179,10 +181,12 @@ def test_context_keeps_a_given_address_that_managers_do_not_advertise(
     assert f"endpoints: {manager.endpoint},127.0.0.1:1" in run("context", "show").out
 
 
-def test_context_use_with_manager_flag_puts_that_address_first(
+def test_context_use_command_saves_the_manager_flag_as_the_first_address_to_try(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    """If the only manager has moved, no other manager can supply its new address."""
+    """If a cluster's only manager has moved, the client cannot learn the new address from another
+    manager, so the operator must supply it.
+    """
     files.save(build_client_context(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     assert run("context", "use", "lab", "--manager", "lost.invalid:port").code != 0

@@ -77,7 +77,7 @@ def test_secret_rotate_polls_until_the_rollout_is_done(
     ]
 
 
-def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
+def test_secret_rotate_lists_nodes_without_the_new_version_when_it_times_out(
     run: Run, manager: Canned, context: Context
 ) -> None:
     targets = [
@@ -96,7 +96,9 @@ def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
     )
 
 
-def test_a_superseded_rotation_fails(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_rotate_fails_if_a_later_change_supersedes_its_rollout(
+    run: Run, manager: Canned, context: Context
+):
     stub_rotation(manager, {**PROGRESS, "reached": 2, "superseded_by": "r2"})
     done = run("secret", "rotate", "db", stdin=VALUE)
     assert done.code == 1
@@ -116,7 +118,7 @@ def test_secret_rotate_json_includes_the_rollouts_progress(
     }
 
 
-def test_secret_label_sends_its_changes_and_keep_services(
+def test_secret_label_command_sends_label_changes_and_the_keep_services_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {}}))
@@ -126,7 +128,7 @@ def test_secret_label_sends_its_changes_and_keep_services(
     assert manager.requests.pop().json["keep_services"] is True
 
 
-def test_secret_rm_names_the_refused_secret_if_the_error_does_not(run, manager, context):
+def test_secret_rm_adds_the_secret_name_to_an_error_that_lacks_it(run, manager, context):
     manager.on("DELETE /v1/secrets/db", (200, {"name": "db"}))
     in_use = {"code": "secret_in_use", "message": "web refers to it"}
     manager.on("DELETE /v1/secrets/other", (409, in_use))

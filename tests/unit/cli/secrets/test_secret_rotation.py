@@ -31,7 +31,7 @@ def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
     manager.on("GET /v1/secrets/db/rotation", *((200, response) for response in progress))
 
 
-def test_create_generate_sends_the_generator_settings_and_no_value(
+def test_secret_create_with_generate_flag_sends_generator_settings_and_no_value(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
@@ -57,7 +57,7 @@ def test_generating_a_private_key_prints_a_hint_about_its_file_mode(run, manager
     assert run("secret", "create", "db", "--generate", kind, "-q").err == ""
 
 
-def test_generate_sends_a_format_string_unchanged(
+def test_format_string_for_a_generated_secret_is_sent_unchanged(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
@@ -66,7 +66,7 @@ def test_generate_sends_a_format_string_unchanged(
     assert manager.get_only_request().json["generator"] == text
 
 
-def test_create_with_rotate_every_sends_the_schedule(
+def test_secret_create_with_rotate_every_flag_sends_a_rotation_schedule(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
@@ -81,7 +81,7 @@ def test_create_with_rotate_every_sends_the_schedule(
     }
 
 
-def test_create_with_a_hook_and_no_value_rotates_at_once(
+def test_secret_created_with_a_rotation_hook_and_no_value_is_rotated_at_once(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
@@ -93,7 +93,7 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
     assert manager.requests[3].json == {}
 
 
-def test_create_reports_that_the_secret_exists_if_its_schedule_is_refused(
+def test_secret_create_says_the_secret_was_created_if_its_rotation_schedule_is_refused(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
@@ -148,7 +148,7 @@ def test_rotate_sends_the_given_generator_and_length(
     assert manager.requests[0].json == {"generator": "rsa", "length": 4096}
 
 
-def test_queued_rotate_waits_for_its_own_rotation(
+def test_secret_rotate_queued_behind_another_rotation_waits_for_its_own_to_finish(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(manager, build_status(), build_status(operation="o2", version=3, step="done"))
@@ -176,7 +176,7 @@ def test_rotate_exits_4_if_it_is_still_queued_at_the_timeout(
     assert "still queued" in last
 
 
-def test_later_rotation_is_not_reported_as_the_requested_one(
+def test_secret_rotate_does_not_mistake_a_later_rotation_for_the_one_it_requested(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(manager, build_status(operation="o2", version=3, step="done"))
@@ -185,7 +185,9 @@ def test_later_rotation_is_not_reported_as_the_requested_one(
     assert done.out == ""
 
 
-def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_rotate_sends_its_overlap_and_on_failure_flags(
+    run: Run, manager: Canned, context: Context
+):
     stub_rotation(manager, build_status(step="done"))
     run("secret", "rotate", "db", "--generate", "--overlap", "0s", "--on-failure", "continue")
     assert manager.requests[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
@@ -205,7 +207,7 @@ def test_rotate_warns_of_a_version_that_must_still_be_revoked(
     assert "version 1 must still be revoked: why" in done.err
 
 
-def test_rotate_reports_unchecked_logins_open_sessions_and_other_passwords(
+def test_secret_rotate_reports_unverified_logins_old_sessions_and_extra_valid_passwords(
     run: Run, manager: Canned, context: Context
 ) -> None:
     unchecked = {"checked": False, "reason": "no TLS"}
@@ -229,7 +231,7 @@ def test_rotate_reports_unchecked_logins_open_sessions_and_other_passwords(
 
 
 @pytest.mark.parametrize("flags", [("--canary", "1"), ("--expires", "30d"), ("FILE",)])
-def test_rotate_generate_refuses_a_file_expires_and_canary(
+def test_secret_rotate_refuses_generate_flag_with_a_file_or_with_expires_or_canary_flag(
     run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
     done = run("secret", "rotate", "db", *flags, "--generate")
@@ -277,7 +279,7 @@ def test_secret_update_of_schedule_and_retention_sends_both_changes(
     assert [request.method for request in manager.requests] == ["POST", "PATCH", "PUT"]
 
 
-def test_update_retries_a_refused_overlap_after_setting_the_new_schedule(
+def test_secret_update_resends_a_refused_overlap_period_after_setting_the_rotation_schedule(
     run: Run, manager: Canned, context: Context
 ) -> None:
     refused = (409, {"code": "conflict", "message": "an overlap must be shorter"})
@@ -307,7 +309,7 @@ def test_rotate_explains_a_paused_or_rolled_back_rollout(
     assert message in done.err
 
 
-def test_rotate_fails_if_the_hook_fails_after_the_rollout(
+def test_secret_rotate_fails_if_the_rotation_hook_fails_after_the_rollout(
     run: Run, manager: Canned, context: Context
 ) -> None:
     why = "confirm: the hook ended with exit status 1"
@@ -323,7 +325,7 @@ def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
     return 200, {"managers": rows}
 
 
-def test_hook_test_does_not_need_the_only_managers_advertised_address(
+def test_rotation_hook_can_be_tested_on_a_sole_manager_without_its_advertised_address(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{find_free_ports(1)[0]}"))
@@ -334,7 +336,9 @@ def test_hook_test_does_not_need_the_only_managers_advertised_address(
     assert manager.requests[-1].path == "/v1/hooks/party/test?secret=db"
 
 
-def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Context) -> None:
+def test_hook_test_command_checks_the_rotation_hook_on_every_manager(
+    run: Run, manager: Canned, context: Context
+):
     """Every manager needs a working hook, because any manager may run a rotation."""
     manager.on(
         "GET /v1/status",
@@ -352,7 +356,9 @@ def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Con
     assert "hook party does not work on manager m3: not tested: no manager answers" in done.err
 
 
-def test_older_manager_cannot_test_a_hook(run: Run, manager: Canned, context: Context) -> None:
+def test_testing_a_rotation_hook_fails_on_a_manager_of_an_earlier_release(
+    run: Run, manager: Canned, context: Context
+):
     manager.on("GET /v1/status", build_manager_list(manager.endpoint))
     done = run("hook", "test", "party")
     assert done.code == 1
@@ -384,7 +390,7 @@ def test_rotate_exits_6_if_the_rollout_continued_past_failed_tasks(
         ("done", ["gone"], 0, "its tasks ended or moved"),
     ],
 )
-def test_rotation_counts_the_nodes_and_names_the_missing(
+def test_secret_rotate_counts_updated_nodes_and_lists_those_without_the_new_version(
     run: Run,
     manager: Canned,
     context: Context,

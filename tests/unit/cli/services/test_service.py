@@ -229,7 +229,7 @@ def test_service_update_fails_after_three_version_conflicts(
         ["--replicas", "2"],
     ],
 )
-def test_update_rollback_refuses_other_change_flags(
+def test_service_update_refuses_the_rollback_flag_together_with_other_changes(
     run: Run, manager: Canned, context: Context, words: list[str]
 ) -> None:
     """A rollback restores a whole spec, so any other change would be lost silently."""
@@ -288,7 +288,7 @@ def test_service_ls_and_ps_show_missing_unhealthy_and_orphaned_tasks(
 
 
 @pytest.mark.parametrize("stem", ["shop-database-url-cbe299d0", "s" * 55])
-def test_ps_keeps_the_names_of_the_files_at_80_columns(
+def test_service_ps_still_shows_file_names_on_an_80_column_terminal(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch, stem: str
 ) -> None:
     files = [
@@ -317,7 +317,7 @@ def test_account_flag_sets_the_account_and_account_rm_clears_it(
     assert sent[0]["spec"]["account"] == ""
 
 
-def test_removal_names_the_files_that_a_restore_left_on_nodes(
+def test_service_rm_warns_that_secret_versions_missing_from_a_restored_store_stay_on_nodes(
     run: Run, manager: Canned, context: Context
 ) -> None:
     lost = [
@@ -335,7 +335,7 @@ def test_removal_names_the_files_that_a_restore_left_on_nodes(
     assert "restored store: db;" in warning
 
 
-def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
+def test_service_ps_shows_containers_waiting_for_secrets_even_on_nodes_without_a_task(
     run: Run, manager: Canned, context: Context
 ) -> None:
     task = {"node": "n1", "node_id": "1", "error": "", "references": []}
@@ -397,7 +397,9 @@ def test_update_dry_run_works_with_an_older_manager_without_preview(
     ]
 
 
-def test_rollback_lists_no_changes_if_the_service_has_another_spec_by_then(run, manager, context):
+def test_service_rollback_prints_no_diff_if_the_service_was_changed_again_meanwhile(
+    run, manager, context
+):
     stub_service(manager)
     done = run("service", "update", "web", "--rollback")
     assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"

@@ -1,7 +1,8 @@
 """Every field of a service's spec can be set by a flag, and survives a read and a write.
 
-The fields come from the types. To pass with a new field, add its flag to one of `EXAMPLES`: the
-tests then fail until request, record, response and command all carry it.
+The tests find the fields in the spec's type definitions. After adding a field, add its flag to an
+entry of `EXAMPLES`. The tests then fail until the API request, stored record, API response and
+command all support the field.
 """
 
 import asyncio
@@ -109,7 +110,7 @@ async def test_example_flags_set_every_field_of_the_service_request_and_record(
 
 
 @pytest.mark.usefixtures("service")
-async def test_a_spec_survives_get_then_put(lab: ApiLab) -> None:
+async def test_service_spec_is_unchanged_after_it_is_read_and_written_back(lab: ApiLab) -> None:
     for name in EXAMPLES:
         before = get_stored_spec(lab, name)
         spec = (await lab.request("GET", f"/v1/services/{name}")).body["spec"]

@@ -4,6 +4,8 @@ from strongroom.cluster.cli.shared.arguments import Parser
 
 
 def test_parser_accepts_the_keyword_arguments_of_argparse() -> None:
-    """Python 3.14 passes `color` to each subparser, so every subcommand depends on this."""
+    """In Python 3.14, argparse passes a `color` argument to each subparser. A parser class that
+    refused it would break every subcommand.
+    """
     verb = Parser(prog="strongroom secret ls", exit_on_error=False)
     assert verb.exit_on_error is False

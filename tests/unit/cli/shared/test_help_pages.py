@@ -32,7 +32,7 @@ def test_help_examples_parse_and_fit_80_columns(command):
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_the_flags_of_the_examples_come_first_and_every_flag_is_listed_once(command):
+def test_help_page_lists_each_flag_once_starting_with_those_used_in_its_examples(command):
     parser = COMMANDS[f"strongroom {command}"]
     page = parser.format_help()
     common, other = (

@@ -26,7 +26,7 @@ def test_long_comment_wraps_into_valid_shell_comments_on_a_terminal() -> None:
     )
 
 
-def test_comment_is_not_wrapped_if_format_is_given() -> None:
+def test_comment_on_a_suggested_command_is_not_wrapped_if_the_format_flag_is_given() -> None:
     assert print_sample_command(format_given=True) == [
         f"  # r1: {DESCRIPTION}",
         "  strongroom token rm t1",

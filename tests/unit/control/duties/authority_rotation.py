@@ -1,4 +1,6 @@
-"""A cluster whose control authority is being replaced."""
+"""A test cluster for rotating the control CA, which signs the certificates of managers, nodes and
+operators.
+"""
 
 import base64
 import ssl
@@ -29,7 +31,7 @@ STEP_PAUSE_S = 60.0
 
 
 class Credentials(NamedTuple):
-    """A cluster member's certificate chain, private key and trusted control authorities."""
+    """A cluster member's certificate chain, private key and trusted CA certificates."""
 
     chain: tuple[bytes, ...]
     key: bytes
@@ -41,7 +43,9 @@ def encode_pem(chain: Iterable[bytes]) -> bytes:
 
 
 class Rotation:
-    """Drives a rotation of the control authority with one manager, one node and one operator."""
+    """Drives a rotation of the control-plane CA in a cluster with one manager, one node and one
+    operator.
+    """
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -72,7 +76,7 @@ class Rotation:
             await self.open_session()
 
     async def open_session(self) -> None:
-        """Record the session that the node opens with its newest certificate."""
+        """Record that the node has connected to a manager with its newest certificate."""
         stored = self.lab.view.nodes.get(self.node)
         assert stored is not None
         await self.lab.set_node_state(self.node, NodeState.READY, serial=stored.record.serials[0])

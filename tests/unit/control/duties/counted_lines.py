@@ -1,4 +1,6 @@
-"""Measures the control layer's work in executed lines, which do not vary as time does."""
+"""Measures the work of the `control` package in executed lines of code, which are more repeatable
+than timings.
+"""
 
 import sys
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""Shared actions and assertions for tests of rotations that have a hook."""
+"""Shared actions and assertions for tests of secret rotations that run a hook program to change a
+password.
+"""
 
 import msgspec
 
@@ -28,7 +30,9 @@ async def rotate(rotating: RotationLab, **draft: object) -> None:
 
 
 async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
-    """Assert that the version survives a prune, and is reported as awaiting revocation."""
+    """Assert that a secret version is reported as awaiting revocation, and that pruning does not
+    delete it.
+    """
     control = rotating.control
     await control.versions.prune(control.context(), "db", Prune(keep=0))
     assert rotating.value(version) in rotating.party.accepted
@@ -47,7 +51,9 @@ def assert_only_primary_is_valid(rotating: RotationLab) -> None:
 
 
 async def run_managers(rotating: RotationLab) -> None:
-    """Run the rotation and placement duties, without any report from an agent."""
+    """Run the managers' background jobs for secret rotation and task placement, without simulating
+    any agent.
+    """
     duty = rotating.duty()
     for _ in range(10):
         await duty.round()

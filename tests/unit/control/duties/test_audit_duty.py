@@ -1,4 +1,4 @@
-"""The audit duty trims the audit log, and deletes key epochs that no record uses."""
+"""A background job trims the audit log, and deletes old encryption keys that no record uses."""
 
 from pathlib import Path
 
@@ -96,7 +96,7 @@ async def test_audit_log_below_its_limits_is_not_trimmed(
     assert not (tmp_path / "audit").exists()
 
 
-async def test_audit_log_is_trimmed_when_it_exceeds_its_share_of_the_quota(
+async def test_audit_log_is_trimmed_when_it_exceeds_its_share_of_the_storage_quota(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
@@ -108,7 +108,7 @@ async def rotate_record_key(stores: StoreFixture, store: SealedStore) -> None:
     await store.replace_keyring(store.keyring.with_new_epoch(stores.entropy))
 
 
-async def test_old_key_epoch_is_dropped_once_its_records_are_resealed(
+async def test_old_encryption_key_is_deleted_once_its_records_are_reencrypted(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     duty = build_duty(stores, store, tmp_path, NEVER)
@@ -129,7 +129,7 @@ async def test_old_key_epoch_is_dropped_once_its_records_are_resealed(
     assert sum(1 for _ in ExportReader(path, stores.root_key).read_records()) > 10
 
 
-async def test_unused_key_epochs_are_dropped_together_and_audited(
+async def test_unused_encryption_keys_are_deleted_together_and_the_deletion_is_audited(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     for _ in range(3):
@@ -163,7 +163,7 @@ async def test_audit_log_of_a_damaged_store_is_not_trimmed(
     assert await count_audit_records(stores, store) >= 20
 
 
-async def test_audit_duty_survives_a_damaged_store_and_an_unwritable_directory(
+async def test_audit_trimming_job_survives_a_damaged_store_and_an_unwritable_directory(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
@@ -184,7 +184,7 @@ async def test_audit_duty_survives_a_damaged_store_and_an_unwritable_directory(
     assert [kind for kind, _ in store.view.faults] == [Kind.NODE]
 
 
-async def test_audit_duty_fails_with_conflict_after_losing_leadership(
+async def test_audit_trimming_job_fails_with_conflict_after_its_manager_loses_leadership(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)

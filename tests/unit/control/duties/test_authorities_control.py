@@ -1,4 +1,6 @@
-"""Managers, nodes and operators stay connected while the control authority is replaced."""
+"""Managers, nodes and operators stay connected while the CA that signs their certificates is
+replaced.
+"""
 
 import base64
 from datetime import UTC, datetime, timedelta
@@ -49,7 +51,7 @@ async def test_ca_rotation_keeps_members_connected_and_locks_out_the_old_key(rot
 
 
 @pytest.mark.control("T-94", without="cluster/control/rules/identity/authorities.py::next_steps")
-async def test_impostor_is_trusted_if_the_old_authority_is_not_removed(
+async def test_certificate_forged_with_the_old_ca_key_is_trusted_unless_that_ca_is_removed(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     impostor = rotation.forge_credentials(Kind.MANAGER)
@@ -92,8 +94,10 @@ async def test_manager_can_repeat_its_join_after_a_ca_rotation(rotation: Rotatio
     assert await join(b"sealed again") == second
 
 
-async def test_ca_rotation_waits_until_every_member_has_the_new_bundle(rotation: Rotation) -> None:
-    """A node counts once it has opened a session with its new certificate."""
+async def test_ca_rotation_waits_until_every_member_has_the_new_trust_bundle(rotation: Rotation):
+    """A node is known to have the new trust bundle only once it has connected with its new
+    certificate.
+    """
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
     assert rotation.list_awaited_kinds() == ["manager", "node", "operator"]
@@ -113,7 +117,7 @@ async def test_ca_rotation_waits_until_every_member_has_the_new_bundle(rotation:
     assert rotation.list_awaited_kinds() == []
 
 
-async def test_ca_rotation_waits_for_node_that_declined_an_expired_certificate(rotation):
+async def test_ca_rotation_waits_for_a_node_whose_renewed_certificate_was_already_expired(rotation):
     lab, now = rotation.lab, rotation.lab.clock.now()
     await rotation.open_session()
     await rotation.authorities.rotate(lab.context(), CONTROL)
@@ -132,8 +136,12 @@ async def test_ca_rotation_does_not_wait_for_removed_members(rotation: Rotation)
     assert rotation.list_awaited_kinds() == []
 
 
-async def test_each_ca_rotation_step_waits_for_a_node_that_awaits_admission(rotation: Rotation):
-    """After a restore of an old backup, the node's record may wrongly show it as expired."""
+async def test_each_ca_rotation_step_waits_for_a_node_not_yet_readmitted_after_a_restore(
+    rotation: Rotation,
+):
+    """A store restored from an old backup may wrongly show a node's certificate as expired, so a CA
+    rotation must not skip that node.
+    """
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
     while step := rotation.step():

@@ -1,4 +1,4 @@
-"""A new workload authority replaces the old one while services go on trusting each other."""
+"""Services keep trusting each other while the CA that signs their certificates is replaced."""
 
 import asyncio
 from datetime import timedelta
@@ -33,7 +33,7 @@ STEP_PAUSE_S = 60.0
 
 
 class WorkloadRotation:
-    """Drives a rotation of the workload authority, with one service on three nodes."""
+    """Drives a rotation of the CA for service certificates, with one service on three nodes."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -53,7 +53,9 @@ class WorkloadRotation:
             await self.renew(node_id)
 
     def new_duty(self) -> AuthorityDuty:
-        """Return a new authority duty, as on a manager that has just become the leader."""
+        """Return a fresh background job for CA rotation, as on a manager that has just become the
+        leader.
+        """
         return AuthorityDuty(self.lab.holder())
 
     async def start(self) -> str:
@@ -83,7 +85,9 @@ class WorkloadRotation:
                 assert is_trusted(certificate.anchors, other.chain[0])
 
     async def finish_step(self) -> None:
-        """Assert that only the step's final pause remains, and let that pause pass."""
+        """Assert that the current CA rotation step is waiting only for its final delay, and advance
+        the clock past that delay.
+        """
         assert await self.duty.round() == pytest.approx(STEP_PAUSE_S)
         self.lab.clock.advance(STEP_PAUSE_S)
         assert await self.duty.round() == 0.0
@@ -152,7 +156,7 @@ async def test_ca_rotation_keeps_trust_between_services_and_locks_out_the_old_ke
 
 
 @pytest.mark.control("T-93", without="cluster/control/rules/identity/authorities.py::next_steps")
-async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
+async def test_stolen_ca_key_stays_trusted_unless_its_ca_is_removed(
     rotation: WorkloadRotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (old,) = authorities.list_for_role(rotation.lab.view, WORKLOAD)
@@ -212,7 +216,9 @@ async def test_second_rotate_request_returns_the_running_ca_rotation(rotation: W
     assert len(authorities.list_for_role(rotation.lab.view, WORKLOAD)) == 2
 
 
-async def test_ca_rotation_needs_an_admin_and_a_known_authority_role(rotation: WorkloadRotation):
+async def test_ca_rotation_is_refused_for_a_non_admin_or_an_unknown_kind_of_ca(
+    rotation: WorkloadRotation,
+):
     for principal in (AUDITOR, DEPLOYER):
         with pytest.raises(PermissionDenied):
             await rotation.authorities.rotate(rotation.lab.context(principal), WORKLOAD)
@@ -226,7 +232,9 @@ async def test_ca_rotation_needs_an_admin_and_a_known_authority_role(rotation: W
 async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
     rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
-    """Without the new anchor, the service would not trust the new authority."""
+    """A service whose certificate came without the new CA's trust anchor would reject peers that
+    the new CA has signed.
+    """
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
     behind = ControlLab(stores, store)
@@ -244,7 +252,7 @@ async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
     assert len((await issuing).anchors) == 2
 
 
-async def test_ca_rotation_step_has_no_deadline_while_a_node_awaits_admission(
+async def test_ca_rotation_step_has_no_deadline_while_a_node_awaits_readmission_after_a_restore(
     rotation: WorkloadRotation,
 ) -> None:
     lab = rotation.lab
@@ -265,7 +273,9 @@ async def test_ca_rotation_step_has_no_deadline_while_a_node_awaits_admission(
 
 
 @pytest.mark.parametrize("ttl_s", [20, 7 * 86_400])
-async def test_the_next_certificate_has_the_new_lifetime(rotation: WorkloadRotation, ttl_s: int):
+async def test_changed_certificate_lifetime_applies_to_the_next_service_certificate(
+    rotation: WorkloadRotation, ttl_s: int
+):
     await rotation.set_lifetime(ttl_s)
     await rotation.renew_all()
     leaf = x509.load_der_x509_certificate(rotation.held[rotation.nodes[0]].chain[0])
@@ -302,10 +312,12 @@ async def test_without_the_lifetime_check_a_certificate_can_last_a_year(
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_a_rotation_waits_for_certificates_of_an_earlier_lifetime(
+async def test_ca_rotation_waits_for_certificates_signed_before_the_lifetime_was_shortened(
     rotation: WorkloadRotation, is_running: bool
 ) -> None:
-    """One node's agent is down, and its program still uses a certificate of one hour."""
+    """If a node's agent is down, its programs keep using a certificate with the earlier, longer
+    lifetime.
+    """
     if is_running:
         await rotation.start()
     for ttl_s in (600, 20, 300):
@@ -322,7 +334,7 @@ async def test_a_rotation_waits_for_certificates_of_an_earlier_lifetime(
     assert rotation.step() == "sign"
 
 
-async def test_renewals_under_an_earlier_lifetime_do_not_count_toward_rate_limit(
+async def test_certificate_renewals_before_a_lifetime_change_do_not_count_toward_the_rate_limit(
     rotation: WorkloadRotation,
 ) -> None:
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
@@ -340,7 +352,9 @@ async def test_renewals_under_an_earlier_lifetime_do_not_count_toward_rate_limit
 async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
     rotation: WorkloadRotation,
 ) -> None:
-    """Each boot of a node needs a certificate, without which the service gets no files."""
+    """A service needs a new certificate at each boot of its node, and gets no files without one.
+    Counting over a long certificate lifetime could therefore block it after reboots.
+    """
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
     request = rotation.nodes[0], rotation.service, make_csr(new_key())
     await rotation.set_lifetime(7 * 86_400)

@@ -1,4 +1,4 @@
-"""Tests the placement duty, which assigns tasks to nodes, on a real store."""
+"""Tests the background job that assigns tasks to nodes, on a real store."""
 
 import asyncio
 from dataclasses import replace
@@ -39,7 +39,7 @@ async def test_tasks_move_off_a_drained_node(lab: ControlLab) -> None:
     assert lab.get_placed_nodes("web") == {"n2"}
 
 
-async def test_node_of_a_dead_manager_loses_its_tasks_after_a_timeout(lab: ControlLab) -> None:
+async def test_node_connected_to_a_dead_manager_loses_its_tasks_after_a_timeout(lab: ControlLab):
     node_id = await lab.join("n1", ready=False)
     await lab.set_node_state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
     lab.alive = {ManagerId("m1"), ManagerId("dead")}
@@ -80,7 +80,9 @@ async def test_running_placement_loop_places_a_new_service(lab: ControlLab) -> N
         await asyncio.wait([running])
 
 
-async def test_tasks_that_exceed_one_transaction_are_all_placed_and_removed(lab: ControlLab):
+async def test_all_tasks_are_placed_and_removed_even_if_too_many_for_one_transaction(
+    lab: ControlLab,
+):
     for number in range(35):
         await lab.join(f"n{number}")
     await lab.services.create(lab.context(), build_service_draft("web", is_global=True))
@@ -106,7 +108,7 @@ async def test_rollout_advances_while_many_other_tasks_are_being_placed(lab: Con
     assert released_at < len(lab.view.tasks) == 3 * 41
 
 
-async def test_placement_duty_stops_without_writing_after_losing_leadership(
+async def test_placement_job_stops_without_writing_after_its_manager_loses_leadership(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     first = await stores.engine.campaign("placement", "m1", 5.0)
@@ -128,7 +130,9 @@ async def test_placement_duty_stops_without_writing_after_losing_leadership(
 async def test_pause_after_a_slow_placement_round_is_capped(
     lab: ControlLab, placing_s: float, rest_s: float
 ) -> None:
-    """The pause grows with the round's duration, which is minutes if the process was suspended."""
+    """The placement job pauses longer after a slower round. A round can take minutes if the process
+    was suspended, so the pause needs a cap.
+    """
 
     def alive() -> set[ManagerId]:
         lab.clock.advance(placing_s)
@@ -147,7 +151,9 @@ class TickingClock(ManualClock):
         return super().monotonic_s()
 
 
-async def test_pause_between_rounds_includes_the_time_spent_on_rollouts(lab: ControlLab) -> None:
+async def test_pause_between_placement_rounds_grows_with_the_time_spent_checking_rollouts(
+    lab: ControlLab,
+):
     duty = PlacementDuty(replace(lab.holder(), clock=TickingClock()))
     await lab.run_rounds(duty)
     assert duty._rollouts.judging_s == 0.0
@@ -178,7 +184,9 @@ def list_outages(lab: ControlLab) -> list[tuple[float, float]]:
     return [(outage.started_at, outage.ended_at) for outage in stored.record.outages]
 
 
-async def test_old_requests_tokens_rollouts_and_removed_nodes_are_deleted(lab: ControlLab) -> None:
+async def test_old_records_of_requests_tokens_rollouts_and_removed_nodes_are_deleted(
+    lab: ControlLab,
+):
     node_id = await lab.join("n1")
     await lab.create_token()
     await lab.create_secret("db")

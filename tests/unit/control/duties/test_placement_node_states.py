@@ -19,7 +19,7 @@ def test_node_connected_to_a_live_manager_is_ready() -> None:
     assert judge_node(NodeStates(0.0), build_status(NodeState.READY), 1_000.0) is NodeState.READY
 
 
-def test_node_of_a_dead_manager_is_unknown_then_down() -> None:
+def test_node_connected_to_a_dead_manager_goes_to_state_unknown_and_later_to_down() -> None:
     states = NodeStates(0.0)
     lost = build_status(NodeState.READY, THERE)
     assert judge_node(states, lost, 100.0) is NodeState.UNKNOWN
@@ -27,7 +27,7 @@ def test_node_of_a_dead_manager_is_unknown_then_down() -> None:
     assert judge_node(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_reconnecting_resets_a_nodes_down_timer() -> None:
+def test_reconnecting_resets_the_timeout_after_which_a_node_counts_as_down() -> None:
     states = NodeStates(0.0)
     lost = build_status(NodeState.READY, THERE)
     judge_node(states, lost, 100.0)
@@ -35,7 +35,7 @@ def test_reconnecting_resets_a_nodes_down_timer() -> None:
     assert judge_node(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.UNKNOWN
 
 
-def test_new_leader_first_treats_a_down_node_as_unknown() -> None:
+def test_newly_elected_leader_initially_treats_a_node_recorded_as_down_as_unknown() -> None:
     states = NodeStates(1_000.0)
     down = build_status(NodeState.DOWN)
     assert judge_node(states, down, 1_000.0) is NodeState.UNKNOWN
@@ -43,7 +43,7 @@ def test_new_leader_first_treats_a_down_node_as_unknown() -> None:
     assert judge_node(states, down, 1_000.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_established_leader_accepts_a_down_status_at_once() -> None:
+def test_long_serving_leader_treats_a_node_recorded_as_down_as_down_at_once() -> None:
     assert (
         judge_node(NodeStates(0.0), build_status(NodeState.DOWN), DOWN_AFTER_S + 1)
         is NodeState.DOWN
@@ -56,7 +56,7 @@ def test_no_recheck_is_scheduled_while_all_nodes_are_ready() -> None:
     assert states.next_look_s(5.0) is None
 
 
-def test_down_status_ends_the_wait_for_an_unknown_node() -> None:
+def test_node_in_unknown_state_counts_as_down_as_soon_as_it_is_recorded_as_down() -> None:
     states = NodeStates(0.0)
     judge_node(states, build_status(NodeState.READY, THERE), 100.0)
     assert judge_node(states, build_status(NodeState.DOWN, THERE), 115.0) is NodeState.DOWN

@@ -108,7 +108,7 @@ def test_agent_without_metrics_does_not_import_prometheus_client() -> None:
     ["0.0.0.0:9", "10.0.0.1:9", "[::]:9", "127.0.0.1", "127.0.0.1:0", "127.0.0.1:99999", "",
      "127.0.0.1:9/metrics", "127.0.0.1:9?x", "example.org:9", "user@127.0.0.1:9"],
 )  # fmt: skip
-def test_metrics_listen_accepts_only_loopback_address_with_port(text: str) -> None:
+def test_metrics_listen_setting_accepts_only_a_loopback_address_with_a_port(text: str) -> None:
     with pytest.raises(InvalidRequest, match="metrics_listen"):
         AgentConfig(metrics_listen=text)
 
@@ -185,7 +185,7 @@ async def test_scrape_succeeds_when_idle_clients_hold_all_connections(
     assert [line["count"] for line in drops] == [over]
 
 
-async def test_error_for_metrics_port_in_use_names_port() -> None:
+async def test_error_includes_the_port_number_if_the_metrics_port_is_in_use() -> None:
     async with serve_metrics() as port:
         other = MetricsListener(loopback(f"127.0.0.1:{port}"), CONTENT_TYPE, lambda: b"")
         with pytest.raises(Unavailable, match=str(port)):
@@ -233,7 +233,7 @@ async def wait_for_metric(config: AgentConfig, name: str, least: float) -> dict[
 @pytest.mark.needs_root
 @pytest.mark.threat("T-45")
 async def test_metrics_of_running_agent_track_files_leases_and_sessions(config: AgentConfig):
-    """One of the service's two files has a lease, which the manager stops renewing."""
+    """The metrics must also reflect a file whose lease the manager stops renewing."""
     files = (CANARY, 1), ("b", 1)
     assigned = build_service_assignment(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
     clock = ManualClock(Clock().now())

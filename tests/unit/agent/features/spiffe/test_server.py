@@ -49,7 +49,7 @@ class Mount:
         self._now_s = 0.0
 
     def renew(self) -> int:
-        """Swap a new certificate in and return its serial."""
+        """Replace the certificate files with a new certificate, and return its serial number."""
         self._now_s += 1_000.0
         (request,) = self._schedule.due(self._now_s)
         signer = self.cluster.workload
@@ -170,7 +170,7 @@ async def test_x509_source_gets_one_update_per_certificate_renewal(mount: Mount,
     assert len(seen) == len(set(seen)) == 3
 
 
-async def test_service_without_a_certificate_has_no_identity(socket_path: Path) -> None:
+async def test_service_without_a_certificate_gets_no_spiffe_identity(socket_path: Path) -> None:
     def fetch() -> str:
         with (
             WorkloadApiClient(f"unix://{socket_path}") as client,
@@ -240,12 +240,14 @@ async def test_stale_socket_of_killed_server_is_replaced(mount: Mount, tmp_path:
         assert await run_in_thread(fetch) == NAME
 
 
-async def test_second_server_does_not_take_the_socket(mount: Mount, socket_path: Path) -> None:
+async def test_second_spiffe_server_does_not_replace_the_socket_of_a_running_server(
+    mount: Mount, socket_path: Path
+):
     with pytest.raises(AlreadyExists):
         await serve(mount.path, socket_path, asyncio.Event())
 
 
-async def test_bind_error_names_socket_path(mount: Mount, tmp_path: Path) -> None:
+async def test_bind_error_includes_the_socket_path(mount: Mount, tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="nowhere"):
         await serve(mount.path, tmp_path / "nowhere" / "spiffe.sock", asyncio.Event())
 

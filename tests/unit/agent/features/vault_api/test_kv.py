@@ -102,7 +102,7 @@ def test_health_seal_status_init_and_leader_endpoints_respond():
 @pytest.mark.parametrize(
     "path", ["approle/login", "userpass/login/ada", "kubernetes/login", "k8s/prod/login"]
 )
-def test_every_login_gets_the_placeholder_token(path):
+def test_every_vault_login_request_gets_a_placeholder_token(path):
     status, found = send_request(f"/v1/auth/{path}", "POST")
     assert status == 200
     assert found["auth"]["client_token"] == "none"
@@ -150,7 +150,7 @@ async def test_socket_serves_both_http_and_native_protocol(tmp_path):
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-19")
-async def test_another_uid_is_refused_over_http(tmp_path):
+async def test_http_request_from_a_uid_other_than_the_services_is_refused(tmp_path):
     """Even root is refused, because it does not have the service's uid."""
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", 61_001, 61_001)

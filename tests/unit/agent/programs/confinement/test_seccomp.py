@@ -57,7 +57,7 @@ def calls(request):
     return Filter(library, request.param)
 
 
-def test_listed_calls_are_denied_and_no_others(calls):
+def test_seccomp_filter_denies_exactly_the_system_calls_on_its_deny_list(calls):
     expected = dict.fromkeys(range(600), ALLOWED)
     expected |= dict.fromkeys(map(calls.number, seccomp._DENIED), DENIED)
     expected[calls.number("clone3")] = ABSENT
@@ -88,7 +88,7 @@ def test_system_calls_of_32_bit_abis_are_denied(calls):
         assert calls.judge(0) == DENIED
 
 
-def test_default_filter_matches_host_architecture_and_unknown_one_raises():
+def test_seccomp_filter_defaults_to_host_architecture_and_refuses_unknown_architectures():
     machine = os.uname().machine
     assert seccomp.is_supported() == (machine in {"x86_64", "aarch64"})
     if seccomp.is_supported():
