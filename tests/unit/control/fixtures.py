@@ -40,5 +40,5 @@ async def rotating(lab: ControlLab) -> RotationLab:
 
 @pytest.fixture
 def fleet(lab: ControlLab) -> Fleet:
-    """A `Fleet` without nodes or a service; `set_up` creates them."""
+    """An empty test cluster for rollouts. Its `set_up` method adds nodes and a service."""
     return Fleet(lab)

@@ -1,4 +1,4 @@
-"""A whole control layer over a real SQLite store, with authorities and an active manager."""
+"""A test cluster: one manager's control layer, with CAs, on a real SQLite store."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, cast
@@ -200,17 +200,17 @@ class ControlLab:
         )
 
     def holder(self, guarded: Callable[[Write], Write] = lambda write: write) -> DutyHolder:
-        """Return the `DutyHolder` with which this manager runs background duties."""
+        """Return the `DutyHolder`, through which this manager runs background jobs."""
         identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
         principal = Principal(identity, str(identity), Role.MANAGER)
         return DutyHolder(self.store, self.clock, principal, guarded, lambda: self.alive)
 
     def duty(self) -> PlacementDuty:
-        """Return a new placement duty for this manager."""
+        """Return a new placement job for this manager."""
         return PlacementDuty(self.holder())
 
     async def run_rounds(self, duty: PlacementDuty, rounds: int = 3) -> None:
-        """Run several rounds of the placement duty; three usually finish all pending work."""
+        """Run several rounds of the placement job; three usually finish all pending work."""
         for _ in range(rounds):
             duty.look_again()
             await duty.round()

@@ -15,7 +15,9 @@ from tests.unit.control.lab import MANAGER, ControlLab
 async def begin_incarnation(
     lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False
 ) -> None:
-    """Simulate a restore, recovery or migration. After a restore, nodes wait for admission."""
+    """Simulate a backup restore, quorum recovery or store migration. After a restore, nodes need an
+    admin's approval.
+    """
     cluster = lab.view.cluster[CLUSTER_ID].record
     await lab.write(msgspec.structs.replace(cluster, created_at=lab.clock.now_s()))
     lab.clock.advance(10)
@@ -29,7 +31,7 @@ async def begin_incarnation(
 
 
 async def admit(lab: ControlLab, node_id: NodeId) -> None:
-    """Record a node's admission."""
+    """Record that an admin has allowed a node to work again after a restore."""
     await lab.write(msgspec.structs.replace(lab.view.nodes[node_id].record, serials=("1",)))
 
 

@@ -1,4 +1,4 @@
-"""A test cluster for scheduled rotations whose hook changes a password at a third party."""
+"""A test cluster for scheduled rotations whose hook changes a password in an external system."""
 
 from collections.abc import Callable
 from typing import Any
@@ -19,7 +19,9 @@ MOVES = 12
 
 
 class RotationLab:
-    """The service `web` on node `n1` uses the secret `db`, whose hook calls a fake third party."""
+    """A cluster whose service `web` on node `n1` uses the secret `db`. The secret's rotation hook
+    calls a fake external system.
+    """
 
     def __init__(self, control: ControlLab) -> None:
         self.control = control
@@ -40,7 +42,7 @@ class RotationLab:
         await self.scheduled.set_schedule(control.context(), "db", draft)
 
     def duty(self, guarded: Callable[[Write], Write] = lambda write: write) -> RotationDuty:
-        """Return a new rotation duty, as on a manager that has just become the leader."""
+        """Return a new rotation job, as on a manager that has just become the leader."""
         return RotationDuty(self.control.holder(guarded), self.control.entropy, self.party)
 
     async def start(self, **draft: object) -> str:
@@ -62,12 +64,12 @@ class RotationLab:
         return [str(row["why"]) for row in found]
 
     async def apply(self) -> None:
-        """Report that the node has the primary version, then run the placement duty."""
+        """Report that the node has the primary version, then run the placement job."""
         await self.control.report_mounted("web", self.node_id, {"db": self.secret.primary.number})
         await self.control.run_rounds(self.control.duty())
 
     async def carry_out(self, moves: int = MOVES, step_s: float = 0.0) -> None:
-        """Repeat `moves` times: run the rotation duty, deliver the secret, and wait `step_s`."""
+        """Repeat `moves` times: run the rotation job, deliver the secret, and wait `step_s`."""
         duty = self.duty()
         for _ in range(moves):
             await duty.round()

@@ -106,7 +106,7 @@ async def test_caller_without_certificate_is_anonymous_and_named_by_address(lab:
 async def test_lagging_manager_cannot_write_for_a_removed_operator(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """The transaction checks the operator's record, so a stale view cannot authorise it."""
+    """Each write checks the operator's stored record, so a stale cache cannot authorise it."""
     context = lab.context(DEPLOYER)
     await second.operators.remove(second.context(), "dan")
     with pytest.raises((Unauthenticated, PermissionDenied)):
@@ -131,7 +131,7 @@ def test_certificate_is_refused_unless_it_has_the_clusters_trust_domain() -> Non
             principal_of(build_caller(Kind.NODE), view)
 
 
-def test_pending_admission_is_revealed_only_to_the_operators_own_certificate() -> None:
+def test_only_an_operators_own_certificate_is_told_that_their_account_awaits_approval() -> None:
     view = build_store_view(
         build_cluster_record(), build_operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED)
     )
@@ -158,14 +158,14 @@ def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> 
     assert principal.name == str(principal.identity) == f"spiffe://{TRUST_DOMAIN}/operator/x1"
 
 
-def test_operator_rights_have_a_role_but_no_identity() -> None:
+def test_operator_rights_returns_a_principal_with_a_role_but_no_identity() -> None:
     principal = operator_rights(build_store_view(), build_operator(OperatorRole.ADMIN))
     assert principal.role == Role.ADMIN
     assert principal.identity is None
     assert principal.name == ""
 
 
-def test_grant_is_capped_by_membership_level_and_highest_team_grant_wins() -> None:
+def test_member_gets_the_highest_grant_of_their_teams_capped_by_their_membership_level() -> None:
     operator = msgspec.structs.replace(build_operator(OperatorRole.MEMBER), groups=("staff",))
     teams = [
         build_team(

@@ -159,7 +159,7 @@ def test_auditor_may_only_read_and_renew_their_own_certificate() -> None:
     assert list_allowed_actions(Role.AUDITOR) == reads | {"operator.renew"}
 
 
-def test_only_nodes_are_issued_secret_values() -> None:
+def test_only_nodes_may_receive_secret_values() -> None:
     assert {role for role in Role if "secret.issue" in list_allowed_actions(role)} == {Role.NODE}
 
 
@@ -176,7 +176,7 @@ def test_deployer_has_no_access_to_nodes_operators_or_audit() -> None:
     assert "signing-policy.update" not in allowed
 
 
-def test_only_managers_may_perform_background_duties() -> None:
+def test_only_managers_may_perform_background_jobs() -> None:
     duties = {"placement.change", "rollout.update", "record.sweep", "cluster.alive"}
     assert duties <= list_allowed_actions(Role.MANAGER)
     for role in set(Role) - {Role.MANAGER}:
@@ -187,7 +187,7 @@ def test_joining_manager_may_only_become_active() -> None:
     assert list_allowed_actions(Role.JOINING_MANAGER) == {"manager.activate"}
 
 
-def test_local_root_may_only_rotate_secrets_and_mark_them_exposed() -> None:
+def test_local_root_user_may_only_rotate_secrets_and_flag_them_as_compromised() -> None:
     allowed = list_allowed_actions(Role.LOCAL_ROOT)
     areas = {action.partition(".")[0] for action in allowed}
     assert not areas & {"config", "service", "session"}
@@ -304,7 +304,7 @@ def test_each_level_of_a_grant_allows_exactly_its_actions(role: Role, level: Lev
     ) == set(expected)
 
 
-def test_highest_grant_on_an_objects_labels_counts() -> None:
+def test_highest_grant_among_an_objects_labels_decides_access() -> None:
     member = replace(EVERYONE[Role.MEMBER], grants={RED: Level.VIEW, ("app", "shop"): Level.USE})
     labels = {"team": "red", "app": "shop", "tier": "web"}
     assert level_on(member, labels) is Level.USE
@@ -320,7 +320,7 @@ def test_deployer_controls_only_objects_with_all_of_their_labels() -> None:
     assert level_on(deployer, {"team": "red"}) is Level.NONE
 
 
-def test_operators_scopes_follow_from_role_labels_and_grants() -> None:
+def test_what_an_operator_can_see_depends_on_their_role_labels_and_grants() -> None:
     assert {role for role in Role if sees_all(EVERYONE[role])} == {Role.ADMIN, Role.AUDITOR}
     grants = {("app", "shop"): Level.VIEW}
     scopes = {role: scopes_of(replace(EVERYONE[role], grants=grants)) for role in Role}
@@ -329,7 +329,7 @@ def test_operators_scopes_follow_from_role_labels_and_grants() -> None:
     assert scopes[Role.MEMBER] == ({"app": "shop"},)
 
 
-def test_only_an_admin_may_choose_the_value_of_a_secret_with_a_hook() -> None:
+def test_only_an_admin_may_choose_the_value_of_a_secret_with_a_rotation_hook() -> None:
     plain = msgspec.structs.replace(build_secret_record("db", 1), labels={"team": "red"})
     hooked = msgspec.structs.replace(plain, schedule=RotationSchedule(0.0, "hex", hook="postgres"))
     assert hook_of(plain) == ""
@@ -364,7 +364,7 @@ def test_denied_creation_names_the_labels_that_would_allow_it(role: Role, action
 @pytest.mark.parametrize(
     "action", ["signing-key.add", "signing-key.remove", "image.sign", "image.withdraw"]
 )
-def test_denial_for_the_key_or_signature_of_another_does_not_blame_labels(action: str) -> None:
+def test_denied_access_to_another_operators_key_or_signature_is_not_blamed_on_labels(action: str):
     assert "your own keys" in get_denial_message(Role.DEPLOYER, Action(action))
 
 

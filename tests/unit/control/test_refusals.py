@@ -38,7 +38,9 @@ def test_similar_refusals_are_merged_into_one_entry_with_a_count(clock: ManualCl
 
 
 @pytest.mark.threat("T-14")
-def test_flood_from_many_callers_is_bounded_and_counted(clock: ManualClock) -> None:
+def test_flood_of_refused_requests_is_counted_in_a_bounded_number_of_audit_entries(
+    clock: ManualClock,
+):
     refusals = Refusals(clock)
     flood = TABLE_SIZE * 4
     for number in range(flood):

@@ -1,4 +1,5 @@
-"""Requests cannot write a new field before `upgrade finish`, even if their operation has no check.
+"""Until `upgrade finish`, no request can store a field that older managers do not know, even if its
+operation does not check for that.
 
 The tests declare an existing field as new, as if the newest store format had added it.
 """
@@ -19,7 +20,7 @@ from tests.unit.control.lab import ControlLab
 
 @pytest.fixture
 async def stores(tmp_path, seed, monkeypatch):
-    """A store whose format lacks the name of a join token, and the records of nodes."""
+    """A store whose format is treated as too old for join token names and for node records."""
     monkeypatch.setitem(INTRODUCED, NEWEST_FORMAT, {"join-token.name", "node"})
     async with open_sqlite_store(tmp_path, seed, NEWEST_FORMAT - 1) as stores:
         yield stores
@@ -29,7 +30,9 @@ def list_token_names(lab: ControlLab):
     return [stored.record.name for stored in lab.view.join_tokens.values()]
 
 
-async def test_request_with_a_new_field_is_refused_until_the_upgrade_is_finished(lab: ControlLab):
+async def test_request_with_a_new_field_is_refused_until_a_cluster_upgrade_is_finished(
+    lab: ControlLab,
+):
     with pytest.raises(Conflict) as refusal:
         await lab.create_token(name="n1")
     assert refusal.value.message == (
@@ -41,13 +44,15 @@ async def test_request_with_a_new_field_is_refused_until_the_upgrade_is_finished
     assert list_token_names(lab) == ["n2"]
 
 
-async def test_dry_run_with_a_new_field_is_refused(lab: ControlLab):
+async def test_dry_run_with_a_field_too_new_for_the_store_format_is_refused(lab: ControlLab):
     dry_run = dataclasses.replace(lab.context(), previewed=[])
     with pytest.raises(Conflict, match="the field `name` needs the upgrade"):
         await lab.tokens.create(dry_run, TokenDraft(role="worker", ttl_s=1800, name="n1"))
 
 
-async def test_join_that_writes_a_new_kind_of_record_is_refused(lab: ControlLab):
+async def test_join_is_refused_if_it_writes_a_record_kind_too_new_for_the_store_format(
+    lab: ControlLab,
+):
     with pytest.raises(Conflict, match="the record kind `node` needs the upgrade"):
         await lab.join("n1")
 
@@ -59,8 +64,10 @@ async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: Con
     assert list_token_names(lab) == ["", ""]
 
 
-async def test_background_write_of_a_new_field_is_a_bug_and_not_a_conflict(lab: ControlLab):
-    """Duties handle a Conflict as an ordinary event, which would hide the missing check."""
+async def test_background_write_of_a_field_too_new_for_the_store_fails_as_a_bug_not_a_conflict(
+    lab: ControlLab,
+):
+    """Background jobs treat `Conflict` as routine, so it would hide a missing format check."""
     await lab.create_token()
     (stored,) = lab.view.join_tokens.values()
     with pytest.raises(InvariantViolation, match=r"join-token\.name needs format"):

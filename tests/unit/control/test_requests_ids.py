@@ -45,7 +45,9 @@ def get_request_ids(lab: ControlLab) -> dict[int, str]:
     return {version.number: version.request_id for version in get_secret(lab).versions}
 
 
-async def test_version_stores_id_of_request_that_made_it_primary_until_retired(lab: ControlLab):
+async def test_secret_version_keeps_until_retirement_the_id_of_the_request_that_made_it_primary(
+    lab: ControlLab,
+):
     create, rotate, back = lab.context(), lab.context(), lab.context()
     await lab.secrets.create(create, "db", {}, SecretBytes(b"one"))
     await lab.secrets.rotate(rotate, "db", SecretBytes(b"two"))
@@ -94,7 +96,7 @@ async def test_automatic_rollback_stores_no_request_id(lab: ControlLab) -> None:
 
 
 class RequestIdRecorder:
-    """Collects the request ids in the audit entries of a duty's writes."""
+    """Collects the request ids in the audit entries of a background job's writes."""
 
     def __init__(self) -> None:
         self.request_ids: set[str] = set()

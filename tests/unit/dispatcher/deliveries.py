@@ -41,7 +41,7 @@ def get_assignments(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.Service
 
 
 async def place_and_issue(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
-    """Place the service `red` and write its receipts; return the ids of node and service."""
+    """Place the service `red` and record its deliveries; return the ids of node and service."""
     node_id = await lab.deploy_service(*secrets)
     found = get_assignments(lab, node_id)
     await lab.receipts.ensure(node_id, found.values())
@@ -76,14 +76,14 @@ async def run_lagging_manager(
 
 
 class InterruptedEngine(WatchedEngine):
-    """An engine wrapper that runs a test's hook before each transaction."""
+    """A storage engine wrapper that runs a test's callback before each transaction."""
 
     before_transaction: Hook | None = None
 
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Run `before_transaction`, then forward the transaction to the real engine."""
+        """Run `before_transaction`, then forward the transaction to the real storage engine."""
         if self.before_transaction is not None:
             await self.before_transaction()
         return await super().transact(request_id, compares, operations)
@@ -96,7 +96,7 @@ async def hooked_engine(stores: StoreFixture) -> InterruptedEngine:
 
 @pytest.fixture
 async def hooked_lab(stores: StoreFixture, hooked_engine: InterruptedEngine) -> DispatchLab:
-    """A dispatcher whose engine lets the test run a hook before each transaction."""
+    """A dispatcher whose storage engine runs a test's callback before each transaction."""
     store = await stores.open("m1", engine=cast("Engine", hooked_engine))
     lab = DispatchLab(stores, store)
     await lab.initialise()
@@ -104,7 +104,7 @@ async def hooked_lab(stores: StoreFixture, hooked_engine: InterruptedEngine) -> 
 
 
 async def ensure_receipts(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[BaseException | None]:
-    """Write the receipts of all nodes concurrently; return each node's exception or None."""
+    """Record deliveries to all nodes concurrently; return each node's exception or None."""
     found = [get_assignments(lab, node_id).values() for node_id in nodes]
     requests = (lab.receipts.ensure(*pair) for pair in zip(nodes, found, strict=True))
     return await asyncio.gather(*requests, return_exceptions=True)

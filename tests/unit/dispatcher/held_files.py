@@ -60,7 +60,7 @@ def build_hello_with_files(
 async def connect_with_files(
     lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
 ) -> AsyncIterator[ConnectedAgent]:
-    """Admit a node, and open the session of an agent that has these files."""
+    """Readmit a node after a restore, and connect its agent, which reports having these files."""
     await admit(lab, node_id)
     hello = build_hello_with_files(node_id, files, *(() if is_released else (wire.INVENTORY,)))
     async with lab.connect_agent(node_id, hello=hello) as agent:

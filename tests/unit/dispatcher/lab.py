@@ -32,9 +32,10 @@ Hook = Callable[[], Awaitable[None]]
 
 
 class WatchedEngine:
-    """An engine wrapper that lets a test run a hook before each barrier, and pause the watch.
+    """A storage engine wrapper that can run a callback before each `barrier`, and pause `watch`.
 
-    While a hook is set, each commit advances `clock`, so that it cannot replace a barrier.
+    A manager skips `barrier` just after a commit. So while a callback is set, each commit advances
+    `clock`, to make sure that `barrier` is still called.
     """
 
     def __init__(self, engine: Engine, clock: ManualClock | None = None) -> None:
@@ -50,20 +51,20 @@ class WatchedEngine:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Forward the transaction. If a barrier hook is set, advance the clock afterwards."""
+        """Forward the transaction, then advance the clock if `before_barrier` is set."""
         outcome = await self._engine.transact(request_id, compares, operations)
         if self.before_barrier is not None and self._clock is not None:
             self._clock.advance(FRESH_S)
         return outcome
 
     async def barrier(self) -> int:
-        """Run `before_barrier`, then forward the call to the real engine."""
+        """Run `before_barrier`, then forward the call to the real storage engine."""
         if self.before_barrier is not None:
             await self.before_barrier()
         return await self._engine.barrier()
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Forward the real engine's watch, pausing while `flowing` is cleared."""
+        """Forward the real storage engine's watch, pausing while `flowing` is cleared."""
         async for batch in self._engine.watch(prefix, from_revision):
             await self.flowing.wait()
             yield batch
@@ -197,7 +198,7 @@ class DispatchLab(ControlLab):
     async def report_mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
-        """Issue these versions to a node and acknowledge them. Do nothing if it is evicted."""
+        """Record these secret versions as delivered to a node and mounted, unless it is evicted."""
         stored = self.view.service_by_name(service)
         assert stored is not None
         keys = tuple(self.key_of(name, number) for name, number in versions.items())
@@ -261,8 +262,9 @@ class DispatchLab(ControlLab):
         hello: wire.FromAgent | None = None,
         serial: str = "",
     ) -> AsyncIterator[ConnectedAgent]:
-        """Open an agent session, asserting that each value has a stored receipt before it is
-        sent."""
+        """Open an agent session, asserting that each value has a stored delivery receipt before it
+        is sent.
+        """
 
         async def before_send(message: wire.FromManager) -> None:
             if isinstance(message, wire.Values):
@@ -287,7 +289,9 @@ class DispatchLab(ControlLab):
                 await agent.wait_until_ended()
 
     async def _has_receipt_on_disk(self, node_id: NodeId, value: wire.Value) -> bool:
-        """Return whether a second manager would find an open receipt for this value."""
+        """Return whether a second manager would find this value recorded as delivered to the node,
+        and not yet removed.
+        """
         other = await self.stores.open("witness", self.entropy.token(8).hex())
         return any(
             (stored.record.secret_id, stored.record.version) == (value.secret_id, value.version)

@@ -114,7 +114,7 @@ class SigningLab:
 
     @asynccontextmanager
     async def talk(self, *, checks_images=True) -> AsyncIterator:
-        """Open the node's agent session. Tests can count its values, but cannot decrypt them."""
+        """Open the node's agent session. Tests can count the secrets sent, but not decrypt them."""
         hello = msgspec.structs.replace(
             build_hello(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
             capabilities=(wire.SIGNED_IMAGES,) if checks_images else (),

@@ -1,4 +1,6 @@
-"""Acks of nodes whose receipts were written together wait briefly, so as to share a write."""
+"""Acknowledgements from nodes that got a delivery together are briefly held, to store them in one
+write.
+"""
 
 import asyncio
 
@@ -17,7 +19,9 @@ async def collect_done_states(*acks):
 
 
 @pytest.mark.parametrize("end", ["the last ack", "a hurry", "the time"])
-async def test_grouped_acks_wait_for_the_last_ack_an_early_release_or_a_timeout(end, monkeypatch):
+async def test_batch_of_acks_waits_until_it_is_complete_is_released_early_or_times_out(
+    end, monkeypatch
+):
     monkeypatch.setattr(ack_groups, "WAIT_S", 0.05 if end == "the time" else 60.0)
     groups = AckGroups()
     groups.expect(NODES)
@@ -33,7 +37,7 @@ async def test_grouped_acks_wait_for_the_last_ack_an_early_release_or_a_timeout(
     assert await collect_done_states(*later) == {True}
 
 
-async def test_acks_of_a_small_group_of_nodes_do_not_wait():
+async def test_acks_of_a_small_group_of_nodes_are_stored_without_a_batching_delay():
     groups = AckGroups()
     groups.expect(NODES[1:] * 2)
     assert await collect_done_states(asyncio.create_task(groups.wait(NODES[1]))) == {True}

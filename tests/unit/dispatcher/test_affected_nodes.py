@@ -1,4 +1,4 @@
-"""A change of a secret on many nodes wakes exactly the sessions whose assignments it changes."""
+"""Changing a widely used secret wakes the agent sessions of only those nodes whose files change."""
 
 import pytest
 

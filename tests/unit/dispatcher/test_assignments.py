@@ -1,6 +1,6 @@
-"""Tests which files a node is assigned, and which of its reports count.
+"""Tests which files a node should have, and which of its agent's reports are accepted.
 
-There is a model of the assignments in tests/property.
+tests/property checks the same logic against a model.
 """
 
 import msgspec
@@ -72,7 +72,7 @@ def build_service(*references: SecretReference) -> ServiceRecord:
 
 
 def build_rollout(held: int) -> RolloutRecord:
-    """Return an open rollout of the secret that holds every task at a version."""
+    """Return an unfinished rollout that keeps every task at the secret version `held`."""
     return RolloutRecord(
         id="r",
         what=RolloutKind.ROTATE,
@@ -114,29 +114,31 @@ def assign_files(
     return {file.target: file.version for file in assigned.files}
 
 
-def test_secret_with_one_version_has_no_previous_file(secret: SecretRecord) -> None:
+def test_secret_with_one_version_has_no_previous_version_file(secret: SecretRecord) -> None:
     assert assign_files(secret, BOTH) == {"password": 1}
 
 
-def test_previous_file_holds_the_old_version_during_the_overlap(secret: SecretRecord) -> None:
+def test_previous_version_file_holds_the_old_version_during_the_overlap_period(
+    secret: SecretRecord,
+):
     after = rotated(secret, 1, 1.0, "test", overlap_s=10.0)
     assert assign_files(after, BOTH) == {"password": 2, "password.previous": 1}
     plain = msgspec.structs.replace(BOTH, previous=False)
     assert assign_files(after, plain) == {"password": 2}
 
 
-def test_current_and_previous_file_have_the_same_owner_and_mode(secret: SecretRecord) -> None:
+def test_current_and_previous_version_file_have_the_same_owner_and_mode(secret: SecretRecord):
     after = rotated(secret, 1, 1.0, "test", overlap_s=10.0)
     assigned = assignments_of(build_view(after, BOTH), NODE)[SERVICE]
     assert [(file.uid, file.mode) for file in assigned.files] == [(7, 0o400)] * 2
 
 
-def test_previous_file_is_removed_when_its_version_is_retired(secret: SecretRecord) -> None:
+def test_previous_version_file_is_removed_when_its_version_is_retired(secret: SecretRecord) -> None:
     after = rotated(secret, 1, 1.0, "test", overlap_s=10.0)
     assert assign_files(retire_due(after, 11.0, ()).record, BOTH) == {"password": 2}
 
 
-def test_previous_file_does_not_fall_back_to_an_older_active_version(
+def test_previous_version_file_does_not_fall_back_to_an_older_active_version(
     secret: SecretRecord,
 ) -> None:
     after = rotated(secret, 1, 1.0, "test", overlap_s=100.0)
@@ -145,13 +147,15 @@ def test_previous_file_does_not_fall_back_to_an_older_active_version(
     assert assign_files(retire_due(after, 5.0, ()).record, BOTH) == {"password": 3}
 
 
-def test_rolled_back_version_does_not_become_the_previous_file(secret: SecretRecord) -> None:
+def test_rolled_back_version_does_not_become_the_previous_version_file(secret: SecretRecord):
     after = rotated(secret, 1, 1.0, "test", overlap_s=100.0)
     after = made_primary(after, 1, 2.0, overlap_s=0.0)
     assert assign_files(after, BOTH) == {"password": 1}
 
 
-def test_task_held_back_by_a_rollout_keeps_current_and_previous_file(secret: SecretRecord) -> None:
+def test_task_that_a_rollout_has_not_reached_keeps_its_current_and_previous_version_files(
+    secret: SecretRecord,
+):
     before = rotated(secret, 1, 1.0, "test", overlap_s=100.0)
     after = rotated(before, 1, 2.0, "test", overlap_s=100.0)
     assert (
@@ -222,7 +226,7 @@ def test_assignment_cache_misses_if_spec_or_secret_versions_differ(
     assert known.find(record, None, ((secret, None), (secret, 2))) is None
 
 
-def test_a_pinned_version_is_issued_only_while_it_is_primary_or_active(
+def test_pinned_secret_version_is_delivered_only_while_it_is_primary_or_active(
     secret: SecretRecord,
 ) -> None:
     after = rotated(rotated(secret, 1, 1.0, "test", overlap_s=1.0), 1, 1.5, "test", overlap_s=100.0)
@@ -249,7 +253,7 @@ def assign_with_spec(*records: Record, **spec: object) -> wire.ServiceAssignment
     return assignments_of(build_store_view(record, build_task(NODE), *records), NODE)[SERVICE]
 
 
-def test_task_held_by_a_rollout_keeps_old_spec_but_loses_removed_account(
+def test_task_awaiting_a_rollout_keeps_its_old_spec_but_loses_a_removed_unix_account(
     secret: SecretRecord,
 ) -> None:
     held = EarlierSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
@@ -279,7 +283,7 @@ def test_assignment_includes_the_on_change_action(on_change: OnChange | None, se
 
 
 @pytest.mark.parametrize(("loss", "wipes"), [(LeaseLoss.KEEP, False), (LeaseLoss.WIPE, True)])
-def test_template_inserts_only_assigned_files_with_their_lease_settings(
+def test_template_inserts_only_secrets_and_configs_that_are_delivered_to_its_service(
     secret: SecretRecord, loss: LeaseLoss, wipes: bool
 ) -> None:
     plain = ConfigRecord(
@@ -318,7 +322,7 @@ def test_assignment_difference_lists_new_changed_and_removed_services() -> None:
     assert not difference(sent, sent)
 
 
-def test_the_kind_of_a_health_check_follows_from_its_settings() -> None:
+def test_health_check_type_is_derived_from_its_settings() -> None:
     checks = (Health(command=("true",)), Health(url="http://127.0.0.1/"), Health(process=True))
     assert [health_assigned(check).kind for check in checks] == ["exec", "http", "process"]
     assert health_assigned(None) is None
@@ -342,7 +346,7 @@ def test_health_results_are_kept_only_for_the_same_spec_and_versions(
     assert with_health(status, before) == expected
 
 
-def test_agent_report_counts_only_for_the_mounted_spec_and_versions() -> None:
+def test_agent_report_is_accepted_only_if_it_matches_the_mounted_spec_and_versions() -> None:
     mounted, other = (wire.VersionKey("s", 1),), (wire.VersionKey("s", 2),)
     assert is_about(wire.HealthReport(SERVICE, 1, mounted, True), STATUS)
     assert not is_about(wire.HealthReport(SERVICE, 2, mounted, True), STATUS)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.threat("T-41")
 
 
 def get_issued_versions(lab: DispatchLab, node: NodeId) -> set[VersionNumber]:
-    """Return the numbers of all versions for which the node has a receipt."""
+    """Return the numbers of all versions for which the node has a delivery receipt."""
     return {stored.record.version for stored in lab.view.receipts_of_node(node)}
 
 
@@ -55,7 +55,7 @@ async def test_only_the_canary_node_gets_the_new_version(lab: DispatchLab) -> No
             ]
 
 
-async def test_version_of_a_rolled_back_rollout_is_no_longer_issued(lab: DispatchLab) -> None:
+async def test_version_of_a_rolled_back_rollout_is_no_longer_delivered(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
@@ -70,7 +70,9 @@ async def test_version_of_a_rolled_back_rollout_is_no_longer_issued(lab: Dispatc
 async def test_connected_node_gets_the_new_version_when_the_rollout_reaches_it(
     lab: DispatchLab,
 ) -> None:
-    """Only the rollout's record changes at that moment, so it alone must wake the session."""
+    """When a rollout reaches a node, only the rollout's record changes, so that change must trigger
+    the delivery.
+    """
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()

@@ -1,4 +1,4 @@
-"""Node reservations and secret confinement stop deliveries even before tasks are moved."""
+"""Restricting a node's services or a secret's nodes stops deliveries even before tasks move."""
 
 import pytest
 
@@ -36,14 +36,18 @@ async def assert_withheld(lab, restrict):
 
 
 @pytest.mark.control("T-140", without="cluster/control/rules/delivery/restrictions.py::accepts")
-async def test_reserving_a_node_stops_delivery_to_its_existing_task(lab, monkeypatch):
+async def test_reserving_a_node_for_other_services_stops_delivery_to_its_existing_task(
+    lab, monkeypatch
+):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
     monkeypatch.setattr(restrictions, "accepts", lambda *_: True)
     assert await issue_secret(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
 @pytest.mark.control("T-142", without="cluster/control/rules/delivery/restrictions.py::may_hold")
-async def test_confining_a_secret_stops_delivery_to_an_existing_task(lab, monkeypatch):
+async def test_confining_a_secret_to_other_nodes_stops_delivery_to_an_existing_task(
+    lab, monkeypatch
+):
     node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))
     monkeypatch.setattr(restrictions, "may_hold", lambda *_: True)
     assert await issue_secret(lab, node_id, "red", "db") == (1, b"hunter2")
@@ -67,7 +71,7 @@ async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
 
 
 @pytest.mark.threat("T-142")
-async def test_confinement_removes_a_file_left_by_a_failed_update(lab):
+async def test_confining_a_secret_to_other_nodes_removes_a_file_left_by_a_failed_update(lab):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -85,7 +89,9 @@ async def test_confinement_removes_a_file_left_by_a_failed_update(lab):
         assert (await agent.link.next(wire.Delta)).changed == (service,)
 
 
-async def test_stale_receipt_of_a_confined_secret_withholds_a_service_only_once(lab):
+async def test_service_is_withheld_only_once_to_make_a_node_drop_a_secret_it_may_no_longer_have(
+    lab,
+):
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1}, error="no space")
     await confine(lab, "db", PROD)

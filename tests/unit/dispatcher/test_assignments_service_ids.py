@@ -1,4 +1,6 @@
-"""Old agents get no commands for a service whose uid or gid may belong to a host account."""
+"""Agents of older releases are sent no health or on-change commands for a service whose uid or gid
+may belong to a host account.
+"""
 
 import msgspec
 import pytest
@@ -41,7 +43,7 @@ def list_commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
 
 @pytest.mark.threat("T-62")
 @pytest.mark.parametrize("changes", [{"uid": 1_000}, {"gid": 27}])
-async def test_old_agent_gets_no_commands_for_uid_or_gid_outside_the_range(
+async def test_old_agent_gets_no_commands_to_run_under_a_uid_or_gid_outside_the_allowed_range(
     lab: DispatchLab, changes: dict[str, int]
 ) -> None:
     async with lab.connect_agent(await place_service(lab, **changes)) as agent:
@@ -50,7 +52,7 @@ async def test_old_agent_gets_no_commands_for_uid_or_gid_outside_the_range(
         assert list_commands(service) == [("true",), ()]
 
 
-async def test_health_detail_says_the_check_was_skipped_because_of_the_uid(
+async def test_health_status_says_when_a_check_was_skipped_because_of_the_services_uid(
     lab: DispatchLab,
 ) -> None:
     async with lab.connect_agent(await place_service(lab, uid=1_000)) as agent:
@@ -60,14 +62,16 @@ async def test_health_detail_says_the_check_was_skipped_because_of_the_uid(
         assert get_task_status(lab).health_detail.startswith("not asked: its uid or gid is outside")
 
 
-async def test_old_agent_gets_commands_for_ids_inside_the_range(lab: DispatchLab) -> None:
+async def test_old_agent_gets_commands_to_run_under_a_uid_and_gid_inside_the_allowed_range(
+    lab: DispatchLab,
+):
     async with lab.connect_agent(await place_service(lab)) as agent:
         (service,) = (await agent.link.next(Snapshot)).services
         assert list_commands(service) == [COMMAND, COMMAND]
 
 
 @pytest.mark.parametrize("changes", [{"mounts": "given"}, {"knows_ids": True}])
-async def test_agent_with_id_checks_or_given_mounts_gets_commands_for_any_uid(
+async def test_agent_gets_commands_for_any_uid_if_it_checks_uids_or_uses_external_mounts(
     lab: DispatchLab, changes: dict[str, object]
 ) -> None:
     node_id = await place_service(lab, uid=1_000)
@@ -80,7 +84,7 @@ async def test_agent_with_id_checks_or_given_mounts_gets_commands_for_any_uid(
 
 
 @pytest.mark.threat("T-62")
-async def test_an_old_agent_refuses_a_service_with_an_account_and_says_why(
+async def test_old_agent_refuses_a_service_that_runs_as_a_unix_account_and_says_why(
     lab: DispatchLab,
 ) -> None:
     async with lab.connect_agent(await place_service(lab, account="postgres")) as agent:

@@ -41,7 +41,7 @@ async def test_concurrent_items_share_one_batch() -> None:
     assert work.batches == [["a", "b", "c"]]
 
 
-async def test_batch_size_is_limited_and_shared_records_count_once() -> None:
+async def test_batch_size_limit_counts_a_record_shared_by_several_items_once() -> None:
     work = Work()
     await submit_all(Batcher(work, 2), "a", "b", "c")
     assert work.batches == [["a", "b"], ["c"]]
@@ -270,7 +270,7 @@ async def test_urgent_item_does_not_overtake_an_item_with_the_same_key() -> None
     assert work.batches == [["b"], ["a"], ["X"]]
 
 
-async def test_worker_does_not_pause_with_a_backlog_or_a_waiting_session() -> None:
+async def test_batch_worker_does_not_pause_while_it_has_a_backlog_or_an_agent_session_waits():
     work = Work()
     batcher = Batcher(work, 2, workers=1, rest_s=3_600)
     await asyncio.wait_for(submit_all(batcher, *"abcd"), 20)

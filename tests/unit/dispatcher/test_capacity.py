@@ -53,7 +53,7 @@ def test_each_part_of_a_manifest_fits_into_a_message() -> None:
 async def test_old_agent_gets_large_assignments_in_several_manifests(
     lab: DispatchLab,
 ) -> None:
-    """The Snapshot names every service, so that the agent removes none."""
+    """The first message must list every service, or the agent would remove the missing ones."""
     desired, rounds = build_large_services(), Rounds(NodeId("n"), accepts_parts=False)
     held = {
         wire.VersionKey(f.secret_id, 1) for assignment in desired.values() for f in assignment.files
@@ -76,7 +76,7 @@ async def test_old_agent_gets_large_assignments_in_several_manifests(
     [(Capacity(False, 0, 0), "upgrade the agent"), (Capacity(True, 0, 2**22), "no memory")],
     ids=["reports of a released agent", "memory"],
 )
-async def test_the_largest_new_services_are_refused_first(
+async def test_largest_new_services_are_refused_first_when_a_node_exceeds_its_capacity(
     lab: DispatchLab, capacity: Capacity, reason: str
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -105,8 +105,10 @@ async def test_the_largest_new_services_are_refused_first(
     assert len(wire.encode(message)) <= wire.MAX_AGENT_MESSAGE_BYTES
 
 
-async def test_large_delivery_is_split_into_rounds_with_separate_receipts(lab: DispatchLab) -> None:
-    """A service that is deferred to a later round has no receipt yet, and shows no error."""
+async def test_large_delivery_is_split_into_rounds_with_separate_delivery_receipts(
+    lab: DispatchLab,
+):
+    """A service deferred to a later round is not yet recorded as delivered, and shows no error."""
     node_id = await lab.deploy_service("db")
     names = [f"s{number}" for number in range(10)]
     for name in names:
@@ -158,7 +160,7 @@ async def test_already_mounted_service_adds_no_bytes_to_a_delivery_round(lab: Di
     assert rounds.plan(lab.view, desired, None, set()).size_bytes > 0
 
 
-async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
+async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_delivery_receipt(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -185,7 +187,7 @@ async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
 
 
 async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: DispatchLab) -> None:
-    """The files are withheld until the service changes. `service ps` keeps the agent's error."""
+    """Delivery resumes when the service changes. Until then, `service ps` shows the error."""
     node_id = await lab.deploy_service("db")
     reason = "the tmpfs of service red is full; raise size_bytes"
     async with lab.connect_agent(
@@ -205,7 +207,9 @@ async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: D
         assert (await agent.link.next(wire.Values)).values[0].version == 2
 
 
-async def test_versions_reported_as_held_after_the_hello_are_not_resent(lab: DispatchLab) -> None:
+async def test_versions_that_an_agent_reports_having_after_its_handshake_are_not_resent(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "api")
     async with lab.connect_agent(
         node_id, hello=build_current_hello(node_id, lab.key_of("db"), held_parts=1)

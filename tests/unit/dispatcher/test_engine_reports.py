@@ -25,7 +25,7 @@ def list_findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]
     return [finding["why"] for finding in found]
 
 
-async def test_blocked_container_is_named_only_to_viewers_of_its_service(lab) -> None:
+async def test_container_that_cannot_start_is_shown_only_to_operators_who_see_its_service(lab):
     node_id = await lab.join("n1")
     await lab.create_service("db", labels={"team": "red"})
     async with lab.connect_agent(node_id) as agent:
@@ -71,7 +71,7 @@ async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_engine_report_is_shown_but_not_stored_in_format_2(lab) -> None:
+async def test_report_of_blocked_containers_is_shown_but_not_stored_in_store_format_2(lab) -> None:
     node_id = await lab.join("n1")
     async with lab.connect_agent(node_id) as agent:
         agent.link.send_as_agent(EngineReport((MISSPELT,), "its agent has no --engine-socket"))

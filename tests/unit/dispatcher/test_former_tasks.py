@@ -25,7 +25,9 @@ from tests.unit.dispatcher.lab import build_hello
 
 @asynccontextmanager
 async def report_use(lab, node_id, use):
-    """Connect a node that reports `use` for the service `web`; yield connection and Snapshot."""
+    """Connect a node that reports the service `web` in the state `use`, such as running or idle.
+    Yield the connection and the manager's Snapshot message.
+    """
     hello = build_hello(envelope_keys=NodeKeys.generate(node_id).public_keys())
     hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))
     async with lab.connect_agent(node_id, hello=hello) as agent:
@@ -49,7 +51,9 @@ async def test_task_moves_back_to_a_returned_node_in_old_store_formats(lab):
 
 @pytest.mark.threat("T-186")
 @pytest.mark.parametrize("use", [Use.RUNNING, Use.UNKNOWN])
-async def test_false_use_report_gets_no_value_and_moves_no_task(lab, use):
+async def test_node_that_falsely_reports_running_a_service_gets_neither_its_secret_nor_its_task(
+    lab, use
+):
     home, other = await fail_over_tasks(lab)
     await lab.rotate("db", b"two")
     async with report_use(lab, home, Use.RUNNING) as (link, _), report_use(lab, other, use):
@@ -88,7 +92,7 @@ async def test_drained_node_cannot_take_its_task_back(lab, monkeypatch, checks):
         assert get_nodes_with_tasks(lab) == {other if checks else home}
 
 
-async def test_claim_to_a_task_from_before_a_restore_is_kept_but_moves_nothing(lab):
+async def test_node_that_reports_running_a_task_from_before_a_restore_does_not_get_it_back(lab):
     home, other = await fail_over_tasks(lab)
     stored = lab.view.cluster[CLUSTER_ID]
     restored = msgspec.structs.replace(
@@ -109,7 +113,7 @@ async def test_each_failed_node_is_matched_to_a_distinct_replacement_task(lab):
     assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
 
 
-async def test_status_says_that_a_task_which_cannot_move_is_still_placed(lab):
+async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     await lab.set_node_state(await lab.deploy_service("db"), NodeState.DOWN)
     (finding,) = placement.shortages(lab.view, [lab.view.service_by_name("red").record])
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
@@ -127,7 +131,7 @@ async def test_old_agent_keeps_files_of_a_moved_task_until_a_secret_is_detached(
         assert (await agent.link.next(wire.Delta)).removed == (kept.service_id,)
 
 
-async def test_program_running_without_files_is_named_only_to_permitted_viewers(lab):
+async def test_program_running_without_its_secret_files_is_shown_only_to_permitted_operators(lab):
     def findings(principal):
         return [finding["why"] for finding in without_files_findings(lab.view, principal, {})]
 

@@ -1,4 +1,4 @@
-"""A service that overflows its mount is withheld only from old agents with kernel mounts."""
+"""Files that overflow a tmpfs are withheld only from old agents that mount it themselves."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ SENT = {"r1": wire.ServiceAssignment("r1", "red", 21_000, 21_000, 1, (FILE,))}
     ("mounts", "capabilities", "files"),
     [("kernel", (), ()), ("kernel", (wire.PARTS,), (FILE,)), ("given", (), (FILE,))],
 )
-def test_full_tmpfs_withholds_files_only_from_old_agent_with_kernel_mounts(
+def test_full_tmpfs_stops_delivery_only_to_an_old_agent_that_mounts_the_tmpfs_itself(
     mounts, capabilities, files
 ):
     full = FullMounts.of(replace(build_hello(), mounts=mounts, capabilities=capabilities))

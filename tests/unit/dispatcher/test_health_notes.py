@@ -1,4 +1,4 @@
-"""An agent's health report counts only for its own tasks and their mounted versions."""
+"""An agent's health report is accepted only for its own tasks and their mounted secret versions."""
 
 from collections.abc import Callable
 
@@ -67,7 +67,7 @@ async def test_newest_health_report_wins(lab: DispatchLab) -> None:
 
 
 async def test_repeated_ack_keeps_the_health_status(lab: DispatchLab) -> None:
-    """An agent that reconnects acknowledges the files that it already had."""
+    """A reconnecting agent acknowledges unchanged files again, which must not reset health."""
     node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
@@ -95,7 +95,7 @@ async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, wh
 
 
 @pytest.mark.threat("T-36")
-async def test_ack_that_both_mounts_and_drops_a_service_is_stored(lab: DispatchLab) -> None:
+async def test_ack_that_reports_a_service_as_both_mounted_and_removed_is_stored(lab: DispatchLab):
     """Acks share a write, so one node's contradictory ack must not make that write fail."""
     node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(build_health_report(service_id, lab.key_of("db")))
@@ -180,7 +180,7 @@ async def test_health_report_sent_in_a_session_is_stored(lab: DispatchLab) -> No
         await wait_for_status(lab, lambda found: found.healthy is False)
 
 
-async def test_on_change_error_is_shown_until_the_action_succeeds(lab: DispatchLab) -> None:
+async def test_error_of_an_on_change_action_is_shown_until_the_action_succeeds(lab: DispatchLab):
     events = Events(lab.requests)
     async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
@@ -201,7 +201,7 @@ async def test_on_change_error_is_shown_until_the_action_succeeds(lab: DispatchL
         ]  # fmt: skip
 
 
-async def test_reported_volumes_and_containers_appear_in_tasks_and_receipts(
+async def test_reported_volumes_and_containers_appear_in_tasks_and_delivery_receipts(
     lab: DispatchLab,
 ) -> None:
     async with lab.connect_agent(await lab.deploy_service("db")) as agent:
@@ -268,7 +268,7 @@ async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: Dispa
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_on_change_error_is_not_stored_in_format_1(lab: DispatchLab) -> None:
+async def test_on_change_error_is_not_stored_in_store_format_1(lab: DispatchLab) -> None:
     """Managers of release 0.1.0 do not know the field `on_change_error`, and would drop it."""
     _, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
@@ -278,7 +278,7 @@ async def test_on_change_error_is_not_stored_in_format_1(lab: DispatchLab) -> No
     assert get_task_status(lab).healthy is True
 
 
-async def test_health_write_is_retried_after_no_quorum_and_session_stays_open(
+async def test_health_report_is_stored_after_a_loss_of_quorum_without_ending_the_session(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with lab.connect_agent(await lab.deploy_service("db")) as agent:

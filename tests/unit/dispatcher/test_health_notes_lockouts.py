@@ -13,7 +13,9 @@ from tests.unit.dispatcher.health_reports import mount_service
 
 
 async def report_programs(lab, programs, volumes, template="strongroom.sh", **of_db):
-    """Report programs and volumes of a service with `db`, `api` and a template that uses `db`."""
+    """Send an agent's report of the programs and volumes of a service that has the secrets `db` and
+    `api`, and a template that inserts `db`.
+    """
     node_id, service_id, notes = await mount_service(lab, "db", "api")
     text = SecretBytes(b'{{ secret "db" }}')
     await lab.configs.create(lab.context(), "text", {}, text, is_template=True)
@@ -47,7 +49,7 @@ def list_lockouts(lab, secret):
         ((), {"version": 1}, False),
     ],
 )
-async def test_lockout_warning_covers_program_with_the_secret_in_its_environment(
+async def test_rotation_warns_of_locking_out_a_program_with_the_secret_in_its_environment(
     lab, lacking, of_db, is_named
 ):
     await report_programs(lab, {"npm": lacking}, (), "url", **of_db)
@@ -58,7 +60,7 @@ async def test_lockout_warning_covers_program_with_the_secret_in_its_environment
     ("volumes", "certain"),
     [((True, False), [True]), ((False,), []), ((None,), [False]), ((), [False])],
 )
-async def test_lockout_warning_covers_a_wrapper_unless_it_is_known_to_restart(
+async def test_rotation_warns_of_locking_out_a_wrapped_program_unless_it_is_known_to_restart(
     lab, volumes, certain
 ):
     await report_programs(lab, {}, volumes)
@@ -66,19 +68,19 @@ async def test_lockout_warning_covers_a_wrapper_unless_it_is_known_to_restart(
     assert list_lockouts(lab, "api") == []
 
 
-async def test_lockout_warning_ends_if_a_program_exited_while_its_agent_was_away(lab):
+async def test_rotation_lockout_warning_ends_if_the_program_exited_while_its_agent_was_offline(lab):
     node_id, first_ack = await report_programs(lab, {"npm": ()}, (), "url")
     await lab.receipts.acknowledge(node_id, first_ack, {})
     assert list_lockouts(lab, "db") == []
 
 
-async def test_lockouts_of_other_teams_are_counted_but_not_named(lab):
+async def test_other_teams_programs_that_a_rotation_would_lock_out_are_counted_but_not_named(lab):
     await report_programs(lab, {"npm": ()}, ())
     found = announce_lockouts(lab.view, DEPLOYER, [lab.view.secret_by_name("db").record])
     assert found == {"lockouts": [], "more_lockouts": 1}
 
 
 @pytest.mark.parametrize("stores", [FORMAT_4], indirect=True)
-async def test_store_format_4_gives_only_an_uncertain_wrapper_lockout_warning(lab):
+async def test_store_format_4_reports_the_lockout_of_a_wrapped_program_only_as_possible(lab):
     await report_programs(lab, {"npm": ()}, (True,))
     assert list_lockouts(lab, "db") == [("wrapper", False)]

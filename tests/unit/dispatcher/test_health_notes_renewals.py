@@ -16,7 +16,9 @@ async def report_volume(lab, restarts):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_restart_warning_is_shown_only_to_viewers_of_the_service(lab, restarts):
+async def test_warning_that_renewals_restart_a_container_is_shown_only_to_viewers_of_its_service(
+    lab, restarts
+):
     await report_volume(lab, restarts)
     levels = [finding["level"] for finding in restarts_at_renewal(lab.view, ADMIN)]
     assert levels == ["weak"] * restarts
@@ -24,7 +26,7 @@ async def test_restart_warning_is_shown_only_to_viewers_of_the_service(lab, rest
 
 
 @pytest.mark.parametrize("stores", [FORMAT_5], indirect=True)
-async def test_format_5_stores_a_volume_report_without_the_restart_flag(lab):
+async def test_store_format_5_stores_a_volume_report_without_the_restart_flag(lab):
     await report_volume(lab, True)
     (status,) = lab.view.task_statuses.intact()
     assert [volume.restarts_at_renewal for volume in status.record.volumes] == [False]

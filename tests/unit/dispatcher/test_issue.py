@@ -7,7 +7,9 @@ from tests.unit.dispatcher.deliveries import issue_secret
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
-async def test_assigned_secret_is_issued_with_a_receipt(lab: DispatchLab) -> None:
+async def test_node_that_requests_an_assigned_secret_gets_it_and_the_delivery_is_recorded(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     issued = await issue_secret(lab, node_id, "red", "db")
     assert issued == (1, b"db")
@@ -28,7 +30,7 @@ async def test_unassigned_and_missing_secrets_get_the_same_error(lab: DispatchLa
     assert len(lab.view.receipts) == 0
 
 
-async def test_evicted_node_is_issued_nothing(lab: DispatchLab) -> None:
+async def test_evicted_node_is_refused_every_secret(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     await lab.evict(node_id)
     with pytest.raises(PermissionDenied):
@@ -50,10 +52,10 @@ async def test_node_evicted_during_its_request_gets_no_value(
         await issue_secret(lab, node_id, "red", "db")
 
 
-async def test_rotation_during_a_request_issues_the_new_version(
+async def test_node_gets_the_new_version_if_the_secret_is_rotated_during_its_request(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """The new version has no receipt yet, which must not make it look unassigned."""
+    """No delivery of the new version is recorded yet, which must not cause a refusal."""
     node_id = await lab.deploy_service("db")
 
     async def rotate() -> None:
@@ -67,7 +69,7 @@ async def test_rotation_during_a_request_issues_the_new_version(
 
 
 @pytest.mark.threat("T-09")
-async def test_nothing_is_issued_without_a_quorum(lab: DispatchLab, engine: WatchedEngine) -> None:
+async def test_no_secret_is_delivered_without_a_quorum(lab: DispatchLab, engine: WatchedEngine):
     node_id = await lab.deploy_service("db")
 
     async def no_quorum() -> None:

@@ -33,8 +33,10 @@ from tests.unit.dispatcher.held_files import (
 from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
-async def test_backup_lost_advises_discard_for_a_detached_secret(lab):
-    """The previous spec still refers to the secret, but no rotation reaches the node."""
+async def test_lost_versions_report_advises_discarding_a_secret_detached_from_its_service(lab):
+    """A rotation would not replace the node's copy, because only the service's previous spec still
+    uses the secret.
+    """
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False)
     async with connect_with_files(lab, node_id, build_held_file(lab, "db", 2)):
@@ -64,7 +66,7 @@ def list_outcomes(lab: DispatchLab) -> dict[str, str]:
 
 
 @pytest.mark.threat("T-97")
-async def test_lost_versions_of_an_unadmitted_node_are_listed_but_not_rotated(
+async def test_versions_lost_in_a_restore_are_not_rotated_until_their_node_is_readmitted(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db", "same")
@@ -114,7 +116,7 @@ async def test_number_of_lost_files_that_a_node_can_report_is_limited(
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_node_retains_a_lost_version_until_it_is_rotated_or_discarded(
+async def test_node_keeps_a_version_that_the_store_lost_until_it_is_rotated_or_discarded(
     lab: DispatchLab, is_restore: bool
 ) -> None:
     node_id = await lab.deploy_service("db", "same", "again")
@@ -144,7 +146,9 @@ async def test_node_retains_a_lost_version_until_it_is_rotated_or_discarded(
         assert list_outcomes(lab) == {}
 
 
-async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: DispatchLab) -> None:
+async def test_rollout_reports_that_it_waits_for_a_node_keeping_files_that_the_store_lost(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     status, duty = RolloutStatus(lab.requests), lab.duty()
@@ -177,7 +181,9 @@ async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: Dispat
         assert explain() == ("paused", "")
 
 
-async def test_task_says_that_retained_files_keep_its_health_unknown(lab: DispatchLab) -> None:
+async def test_task_explains_that_its_health_is_unknown_while_it_keeps_files_the_store_lost(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     spec = build_service_draft("red", "db", health=HealthDraft(command=("/bin/true",)))
     await lab.services.update(lab.context(), "red", spec)
@@ -197,7 +203,9 @@ async def test_task_says_that_retained_files_keep_its_health_unknown(lab: Dispat
         assert health() == ("unknown", "")
 
 
-async def test_old_agent_gets_no_manifest_while_it_holds_a_lost_version(lab: DispatchLab) -> None:
+async def test_old_agent_gets_no_updates_while_it_has_a_version_that_the_store_lost(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     async with connect_with_files(
@@ -225,7 +233,9 @@ async def test_lost_version_is_not_confused_with_a_new_version_of_equal_number(
         assert [file.version for file in service.files] == [number + 1]
 
 
-async def test_lost_version_pauses_scheduled_but_not_requested_rotation(lab: DispatchLab) -> None:
+async def test_version_that_the_store_lost_pauses_scheduled_but_not_manual_rotation(
+    lab: DispatchLab,
+):
     rotating = RotationLab(lab)
     await rotating.initialise()
     await rotate_with_overlap(rotating)
@@ -247,7 +257,7 @@ async def test_lost_version_pauses_scheduled_but_not_requested_rotation(lab: Dis
     assert rotating.secret.primary.number > 3
 
 
-async def test_lost_credentials_are_listed_as_unchecked_if_the_hook_is_missing(
+async def test_passwords_the_store_lost_are_listed_as_unchecked_if_rotation_hook_is_missing(
     lab: DispatchLab, tmp_path
 ):
     await RotationLab(lab).initialise()
@@ -260,7 +270,9 @@ async def test_lost_credentials_are_listed_as_unchecked_if_the_hook_is_missing(
     assert row["detail"][:12] == "not checked:"
 
 
-async def test_backup_lost_does_not_advise_exporting_an_exposed_secret(lab: DispatchLab) -> None:
+async def test_lost_versions_report_does_not_advise_exporting_a_compromised_secret(
+    lab: DispatchLab,
+):
     def advice() -> list[str]:
         return [row["detail"] for row in build_lost_versions(lab).list(ADMIN)["lost"]]
 
@@ -282,7 +294,9 @@ async def test_backup_lost_does_not_advise_exporting_an_exposed_secret(lab: Disp
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_lost_version_that_a_node_no_longer_reports_is_not_listed_as_held(lab, is_restore):
+async def test_version_the_store_lost_is_not_listed_as_on_a_node_that_stopped_reporting_it(
+    lab, is_restore
+):
     def check():
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert [file["version"] for file in row["held"]] == [5]
@@ -316,7 +330,9 @@ async def test_lost_version_that_a_node_no_longer_reports_is_not_listed_as_held(
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_replaced_lost_version_needs_only_revocation_after_second_restore(lab, is_restore):
+async def test_version_lost_in_a_restore_and_replaced_still_needs_revoking_after_another_restore(
+    lab, is_restore
+):
     rotating = RotationLab(lab)
     await rotating.initialise()
     lost = LostVersions(lab.requests, rotating.scheduled, lab.presence.lost)
@@ -339,7 +355,7 @@ async def test_replaced_lost_version_needs_only_revocation_after_second_restore(
         assert list_outcomes(lab) == {"db": "must be revoked"}
 
 
-async def test_backup_lost_advises_discard_on_a_node_whose_task_has_moved(lab):
+async def test_lost_versions_report_advises_discarding_files_on_a_node_whose_task_has_moved(lab):
     home, _ = await fail_over_tasks(lab)
     await begin_incarnation(lab, is_restore=False)
     async with connect_with_files(lab, home, build_held_file(lab, "db", 2, service="web")) as agent:

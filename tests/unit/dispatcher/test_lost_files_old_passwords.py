@@ -1,4 +1,4 @@
-"""After a restore, the secrets whose hook may have revoked the restored value are named."""
+"""After a restore, operators are told which passwords may have been revoked since the backup."""
 
 import msgspec
 import pytest
@@ -34,7 +34,9 @@ def list_finding_levels(lab, principal=ADMIN):
     return [finding["level"] for finding in findings(lab.view, principal, lab.presence.lost)]
 
 
-async def test_restored_password_is_unhealthy_until_rotated_if_no_node_survived(lab, node_id):
+async def test_status_is_unhealthy_until_a_restored_password_is_rotated_if_no_node_survived(
+    lab, node_id
+):
     await begin_incarnation(lab)
     assert list_old_passwords(lab) == ["db"], "a drill cannot rotate"
     assert list_finding_levels(lab) == [], "a drill cannot rotate"
@@ -47,15 +49,21 @@ async def test_restored_password_is_unhealthy_until_rotated_if_no_node_survived(
     assert list_finding_levels(lab) == []
 
 
-async def test_restored_password_is_only_a_warning_if_a_node_survived(lab, node_id):
-    """A surviving node would have reported any newer version, unless it has rebooted."""
+async def test_possibly_revoked_password_is_only_a_warning_if_a_node_survived_the_restore(
+    lab, node_id
+):
+    """The restored password is probably current: a surviving node would have reported a newer one,
+    unless it has rebooted.
+    """
     await begin_incarnation(lab)
     await admit(lab, node_id)
     assert list_old_passwords(lab) == ["db"]
     assert list_finding_levels(lab) == ["weak"]
 
 
-async def test_secret_with_a_reported_lost_version_is_not_listed_as_old_password(lab, node_id):
+async def test_restored_password_is_not_listed_as_possibly_revoked_if_a_node_reports_a_newer_one(
+    lab, node_id
+):
     await begin_incarnation(lab)
     async with connect_with_files(lab, node_id, build_held_file(lab, "db", 2)):
         assert list_old_passwords(lab) == []
@@ -63,7 +71,7 @@ async def test_secret_with_a_reported_lost_version_is_not_listed_as_old_password
 
 
 @pytest.mark.usefixtures("node_id")
-async def test_no_old_passwords_are_listed_if_the_store_lost_no_write(lab):
+async def test_no_password_is_listed_as_possibly_revoked_if_the_store_lost_no_write(lab):
     assert list_old_passwords(lab) == []
     assert list_finding_levels(lab) == []
     await begin_incarnation(lab, is_restore=False, is_complete=True)

@@ -63,7 +63,7 @@ async def test_eviction_requires_rotating_secrets_reported_after_a_restore(
 
 
 @pytest.mark.parametrize("others", [(), ("one more password",)])
-async def test_eviction_rotates_a_lost_password_without_claiming_it_is_revoked(
+async def test_eviction_rotates_a_password_that_the_store_lost_without_claiming_it_is_revoked(
     lab: DispatchLab, others: tuple[str, ...]
 ) -> None:
     rotating = RotationLab(lab)
@@ -82,7 +82,7 @@ async def test_eviction_rotates_a_lost_password_without_claiming_it_is_revoked(
     assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
 
 
-async def test_eviction_counts_more_lost_files_than_fit_in_one_transaction(
+async def test_eviction_counts_all_files_the_store_lost_even_if_that_needs_several_transactions(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -95,7 +95,7 @@ async def test_eviction_counts_more_lost_files_than_fit_in_one_transaction(
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_exposure_is_marked_incomplete_after_the_store_lost_writes(
+async def test_report_of_secrets_a_node_received_is_flagged_incomplete_if_the_store_lost_writes(
     lab: DispatchLab, is_migration: bool
 ) -> None:
     await lab.deploy_service("db")

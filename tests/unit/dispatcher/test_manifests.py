@@ -1,4 +1,6 @@
-"""A manifest carries the ids of the requests that caused its changes, for the node's log."""
+"""Each update sent to an agent (a manifest) lists the ids of the requests that caused it, for the
+node's log.
+"""
 
 import msgspec
 
@@ -66,7 +68,7 @@ async def test_first_snapshot_has_request_ids_of_the_service_and_its_secrets(
     assert set(snapshot.request_ids) == made
 
 
-async def test_delta_has_only_the_id_of_the_request_that_caused_it(lab: DispatchLab) -> None:
+async def test_delta_message_has_only_the_id_of_the_request_that_caused_it(lab: DispatchLab):
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -99,10 +101,12 @@ async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
         assert (await agent.link.next(wire.Snapshot)).request_ids == (rotation,)
 
 
-async def test_rollback_to_the_version_in_the_previous_file_has_its_request_id(
+async def test_node_gets_a_rollbacks_request_id_even_if_it_already_has_the_restored_version(
     lab: DispatchLab,
 ) -> None:
-    """The node already has that version in `db.previous`, which adds no request id of its own."""
+    """The node has that version in the file `db.previous`, which must not make the rollback look as
+    if it had been delivered already.
+    """
     node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
     here = ("node.name==node-of-red",)
@@ -180,7 +184,9 @@ async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
         assert (await agent.link.next(wire.Delta)).request_ids == ()
 
 
-async def test_status_of_an_earlier_task_does_not_suppress_request_ids(lab: DispatchLab) -> None:
+async def test_stale_task_status_does_not_keep_request_ids_from_being_sent_to_a_node(
+    lab: DispatchLab,
+):
     """A node can get the service again before the old task's status has been cleaned up."""
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:

@@ -30,7 +30,7 @@ SOURCES = [Kind.SECRET, Kind.SECRET_VALUE]
 
 @pytest.fixture
 async def node_id(lab: DispatchLab) -> NodeId:
-    """A node with the services `red` and `blue`, each with the secret of its name."""
+    """A node with the services `red` and `blue`, each using a secret named after it."""
     node_id = await lab.join("n1")
     for uid, name in enumerate(("red", "blue"), 23_001):
         await lab.create_secret(name, name.encode())
@@ -99,7 +99,7 @@ async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: N
 
 
 @pytest.mark.parametrize("kind", [Kind.ROLLOUT, Kind.DELIVERY])
-async def test_leases_and_wipes_still_work_when_damage_suspends_deliveries(
+async def test_leases_and_file_wipes_still_work_when_a_damaged_record_suspends_deliveries(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
@@ -114,7 +114,7 @@ async def test_leases_and_wipes_still_work_when_damage_suspends_deliveries(
 
 
 @pytest.mark.parametrize("kind", [Kind.SECRET, Kind.ROLLOUT])
-async def test_damaged_manager_ends_the_session_if_another_manager_is_intact(
+async def test_manager_with_a_damaged_store_disconnects_its_agent_if_another_manager_is_intact(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
@@ -135,7 +135,7 @@ async def test_damaged_manager_ends_the_session_if_another_manager_is_intact(
     ],
 )
 @pytest.mark.parametrize("cause", ["drained", "down"])
-async def test_only_tasks_whose_files_can_be_delivered_move(
+async def test_task_is_not_moved_if_a_damaged_record_prevents_delivering_its_files(
     lab: DispatchLab, node_id: NodeId, kind: Kind, red: str, blue: str, cause: str
 ) -> None:
     await lab.join("n2")
@@ -185,10 +185,12 @@ async def test_tasks_are_listed_although_their_secret_is_damaged(
     ] == [("red", None)]
 
 
-async def test_deliveries_are_reported_as_suspended_only_until_they_work(
+async def test_status_stops_reporting_suspended_deliveries_once_they_resume(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    """The first delivery finds the damaged value; the next one leaves its service out."""
+    """A damaged value stops only the delivery that discovers it. Later deliveries succeed by
+    skipping the affected service.
+    """
     key = lab.stores.key(Kind.SECRET_VALUE, value_id(lab.view.secret_by_name("red").record.id, 1))
     row = lab.view.secret_values.rows[key]
     changed = row.sealed[:-1] + bytes([row.sealed[-1] ^ 1])
@@ -201,7 +203,7 @@ async def test_deliveries_are_reported_as_suspended_only_until_they_work(
     assert "(version 1 of red)" in finding
 
 
-async def test_agents_are_not_blamed_for_suspended_deliveries(
+async def test_status_does_not_blame_agents_when_a_damaged_record_suspends_deliveries(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     await damage_record(lab, Kind.TASK, node_id)
@@ -216,7 +218,7 @@ async def test_agents_are_not_blamed_for_suspended_deliveries(
     assert "restart" not in finding
 
 
-async def test_finding_for_a_wholly_untrusted_record_kind_names_no_object(
+async def test_damage_warning_lists_no_single_object_if_all_records_of_a_kind_are_untrusted(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     """A broken audit chain, for example, makes all records of a kind untrusted."""
@@ -225,7 +227,7 @@ async def test_finding_for_a_wholly_untrusted_record_kind_names_no_object(
     assert "kind service failed its integrity check (no record of this kind is trusted)" in finding
 
 
-async def test_damage_finding_advises_audit_verify_only_to_permitted_callers(
+async def test_damage_warning_suggests_the_audit_verify_command_only_to_those_who_may_run_it(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     await damage_record(lab, Kind.SECRET, node_id)
@@ -237,7 +239,7 @@ async def test_damage_finding_advises_audit_verify_only_to_permitted_callers(
 
 
 @pytest.mark.parametrize("kind", SOURCES)
-async def test_damaged_secret_does_not_stop_issuing_another_services_secret(lab, node_id, kind):
+async def test_damaged_secret_does_not_stop_delivery_of_another_services_secret(lab, node_id, kind):
     await damage_record(lab, kind, node_id)
     assert await issue_secret(lab, node_id, "blue", "blue") == (1, b"blue")
     with pytest.raises(IntegrityError):

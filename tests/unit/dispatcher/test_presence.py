@@ -72,7 +72,7 @@ async def test_node_that_moved_to_another_manager_is_not_marked_down(lab: Dispat
 async def test_node_that_came_back_to_the_same_manager_is_not_marked_down(
     lab: DispatchLab,
 ) -> None:
-    """The node reconnects after it was found absent, but before that finding is written."""
+    """A node may reconnect between the manager noticing its absence and storing it as down."""
     node_id = await connect_and_disconnect(lab)
     before = get_node_status(lab, node_id)
     async with lab.connect_agent(node_id) as agent:

@@ -24,7 +24,7 @@ def is_acked(lab: DispatchLab, node_id: NodeId, number: int) -> bool:
     return receipt is not None and receipt.acked_at is not None
 
 
-async def test_ack_does_not_count_while_two_agents_share_an_identity(lab: DispatchLab) -> None:
+async def test_ack_is_not_trusted_while_two_agents_share_an_identity(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as copy:
         await copy.acknowledge(await copy.link.next(wire.Snapshot))
@@ -69,7 +69,7 @@ async def test_cloned_agent_cannot_acknowledge_for_the_original_node(
 async def test_cloned_agents_are_detected_on_different_managers(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """Both agents have the same boot id, and no manager sees both sessions."""
+    """Detection is hard here: the clones share a boot id, and no manager sees both sessions."""
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     since, events = str(lab.store.revision(lab.view.revision)), Events(lab.requests)
     node_id = await lab.deploy_service("db")

@@ -1,4 +1,4 @@
-"""A receipt is written before each delivery, and only a valid ack from its node completes it."""
+"""Each delivery is first recorded in a receipt, which only the receiving node can acknowledge."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ from tests.unit.dispatcher.deliveries import (
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
-async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
+async def test_delivery_receipt_is_pending_until_the_agent_acknowledges_it(lab: DispatchLab):
     node_id, service_id = await place_and_issue(lab, "db")
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
@@ -38,7 +38,7 @@ async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
     assert receipt.acked_at == lab.clock.now_s()
 
 
-async def test_issuing_leaves_no_assigned_version_without_a_receipt(lab: DispatchLab) -> None:
+async def test_every_version_sent_to_a_node_has_a_delivery_receipt(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     before = lab.view.revision
     await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
@@ -61,7 +61,7 @@ async def test_repeated_ack_keeps_the_original_mount_time(lab: DispatchLab) -> N
 @pytest.mark.parametrize(
     ("stores", "kept"), [(NEWEST_FORMAT, "no room"), (FIRST_FORMAT, "")], indirect=["stores"]
 )
-async def test_full_mount_warning_is_shown_only_after_the_store_upgrade(
+async def test_full_tmpfs_warning_is_shown_only_after_a_store_format_upgrade(
     lab: DispatchLab, kept: str
 ) -> None:
     """Managers of release 0.1.0 do not know the warning's field, and would drop it."""
@@ -84,7 +84,9 @@ async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:
     assert await lab.store.barrier() == revision
 
 
-async def test_dropped_receipt_is_kept_and_reopened_by_the_next_delivery(lab: DispatchLab) -> None:
+async def test_delivery_receipt_of_a_removed_file_is_kept_and_reused_by_the_next_delivery(
+    lab: DispatchLab,
+):
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     receipt = lab.receipt(node_id, "db")
@@ -99,7 +101,9 @@ async def test_dropped_receipt_is_kept_and_reopened_by_the_next_delivery(lab: Di
     assert again.issued_at == lab.clock.now_s()
 
 
-async def test_ack_of_a_dropped_version_reopens_its_receipt(lab: DispatchLab) -> None:
+async def test_ack_of_a_version_that_the_node_had_removed_reopens_its_delivery_receipt(
+    lab: DispatchLab,
+):
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
@@ -111,7 +115,9 @@ async def test_ack_of_a_dropped_version_reopens_its_receipt(lab: DispatchLab) ->
     ]
 
 
-async def test_ack_of_a_new_version_marks_the_old_receipt_dropped(lab: DispatchLab) -> None:
+async def test_ack_of_a_new_version_records_the_old_version_as_removed_from_the_node(
+    lab: DispatchLab,
+):
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     await lab.rotate("db", b"second")
@@ -125,7 +131,7 @@ async def test_ack_of_a_new_version_marks_the_old_receipt_dropped(lab: DispatchL
     assert second.dropped_at is None
 
 
-async def test_agent_error_is_truncated_and_stored_in_the_open_receipt(lab: DispatchLab) -> None:
+async def test_agent_error_is_truncated_and_stored_in_the_open_delivery_receipt(lab: DispatchLab):
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, error="e" * 1_000), {})
     receipt = lab.receipt(node_id, "db")
@@ -139,7 +145,7 @@ async def test_agent_error_is_truncated_and_stored_in_the_open_receipt(lab: Disp
 # --- what an agent makes up ---------------------------------------------------------------------
 
 
-async def test_ack_of_versions_that_were_never_issued_is_ignored(lab: DispatchLab) -> None:
+async def test_ack_of_versions_that_were_never_sent_is_ignored(lab: DispatchLab) -> None:
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.create_secret("other")
     made_up = (lab.key_of("db"), lab.key_of("db", 7), lab.key_of("other"))
@@ -162,7 +168,7 @@ def get_version_pair(lab: DispatchLab, name: str) -> tuple[str, int]:
 
 
 async def test_acked_spec_number_is_capped_at_the_current_spec(lab: DispatchLab) -> None:
-    """With a huge spec number, the node would count as updated in every future rollout."""
+    """A node that reported a huge spec number would count as updated in every future rollout."""
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, spec_number=2**60), {})
     assert get_task_status(lab).spec_number == 1
@@ -207,7 +213,7 @@ async def test_ack_of_many_versions_is_written_in_pieces(lab: DispatchLab) -> No
 
 @pytest.mark.threat("T-09")
 @pytest.mark.parametrize("what", ["node", "service", "task"])
-async def test_lagging_manager_cannot_issue_after_a_removal(
+async def test_lagging_manager_cannot_deliver_a_secret_to_a_node_that_is_no_longer_entitled(
     lab: DispatchLab, stores: StoreFixture, what: str
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -229,7 +235,7 @@ async def test_lagging_manager_cannot_issue_after_a_removal(
     assert len(lab.view.receipts) == 0
 
 
-async def test_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
+async def test_delivery_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
     lab: DispatchLab,
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(4)]
@@ -254,7 +260,7 @@ async def test_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
     assert lab.view.revision > before
 
 
-async def test_concurrent_eviction_does_not_block_receipts_of_other_nodes(
+async def test_concurrent_eviction_does_not_block_delivery_receipts_of_other_nodes(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(3)]
@@ -308,7 +314,7 @@ async def test_two_sessions_of_a_node_may_ack_at_once(lab: DispatchLab) -> None:
     assert receipt.dropped_at is not None
 
 
-async def test_service_both_mounted_and_dropped_in_one_ack_counts_as_dropped(
+async def test_service_reported_as_both_mounted_and_removed_in_one_ack_counts_as_removed(
     lab: DispatchLab,
 ) -> None:
     node_id, service_id = await place_and_issue(lab, "db")

@@ -1,4 +1,6 @@
-"""A node's next ack closes the receipts of versions that it will never mount, and no others."""
+"""A delivery is recorded before it is sent. If the node will never mount that version, its next
+acknowledgement closes the record; other records stay open.
+"""
 
 import asyncio
 
@@ -30,7 +32,7 @@ def list_pending_versions(lab: DispatchLab, node_id: NodeId) -> list[int]:
 
 
 def get_receipt_state(lab: DispatchLab, node_id: NodeId, number: int) -> tuple[bool, bool]:
-    """Return (acknowledged, dropped) for the node's receipt of this version of `db`."""
+    """Return (acknowledged, dropped) for the node's delivery receipt of this version of `db`."""
     receipt = lab.receipt(node_id, "db", number)
     assert receipt is not None
     return receipt.acked_at is not None, receipt.dropped_at is not None
@@ -43,7 +45,7 @@ def get_revision(lab: DispatchLab) -> wire.RevisionPair:
 # --- sessions -----------------------------------------------------------------------------------
 
 
-async def test_receipt_of_a_version_replaced_before_sending_is_closed(
+async def test_delivery_receipt_of_a_version_replaced_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -65,10 +67,10 @@ async def test_receipt_of_a_version_replaced_before_sending_is_closed(
     ]
 
 
-async def test_receipt_whose_ack_was_lost_is_closed_but_still_counts_as_issued(
+async def test_delivery_whose_ack_was_lost_is_closed_but_still_counts_as_sent(
     lab: DispatchLab,
 ) -> None:
-    """The value was sent and may have been read, so the exposure report must keep it."""
+    """The node may have read the value, so `node exposure` must still list it."""
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -94,8 +96,12 @@ async def test_receipt_whose_ack_was_lost_is_closed_but_still_counts_as_issued(
 
 
 @pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
-async def test_clean_current_ack_closes_the_receipt_of_a_removed_service(lab, report):
-    """After a restore, recovery or reboot, the agent has no files left to report as dropped."""
+async def test_only_an_up_to_date_error_free_ack_closes_a_removed_services_delivery_receipt(
+    lab, report
+):
+    """The ack need not mention the service: after a restore, recovery or reboot, the agent has no
+    files left whose removal it could report.
+    """
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
     receipt, earlier = lab.receipt(node_id, "db"), get_revision(lab)
@@ -111,7 +117,7 @@ async def test_clean_current_ack_closes_the_receipt_of_a_removed_service(lab, re
     assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
 
 
-async def test_rollback_reopens_the_receipt_before_resending_the_version(lab: DispatchLab) -> None:
+async def test_rollback_reopens_the_delivery_receipt_before_resending_the_version(lab: DispatchLab):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -132,7 +138,7 @@ async def test_rollback_reopens_the_receipt_before_resending_the_version(lab: Di
     assert get_receipt_state(lab, node_id, 1) == (True, False)
 
 
-async def test_receipt_of_a_service_removed_before_sending_is_closed(
+async def test_delivery_receipt_of_a_service_removed_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -151,10 +157,10 @@ async def test_receipt_of_a_service_removed_before_sending_is_closed(
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_empty_delta_is_sent_to_close_the_receipt_of_an_unsent_value(
+async def test_empty_update_is_sent_to_close_the_delivery_receipt_of_an_unsent_value(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """Without the empty Delta, the node would never send the ack that closes the receipt."""
+    """Only a node's ack closes a delivery receipt, and a node acks only when it gets an update."""
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -178,10 +184,10 @@ async def test_empty_delta_is_sent_to_close_the_receipt_of_an_unsent_value(
         assert sum(isinstance(message, wire.Delta) for message in agent.link.sent) == 1
 
 
-async def test_no_delta_is_sent_while_an_ack_is_being_written(
+async def test_no_update_is_sent_to_a_node_while_its_ack_is_being_stored(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
-    """Otherwise a version could be sent under a receipt that the ack is about to close."""
+    """Otherwise a version could be sent just as the ack records that the node does not have it."""
     node_id = await hooked_lab.deploy_service("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     held, released = asyncio.Event(), asyncio.Event()
@@ -209,7 +215,7 @@ async def test_no_delta_is_sent_while_an_ack_is_being_written(
 
 
 async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
-    """Write receipts for versions 1 and 2 of `db`; return the ids of node and service."""
+    """Write delivery receipts for versions 1 and 2 of `db`; return the ids of node and service."""
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.rotate("db", b"second")
     await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
@@ -217,7 +223,7 @@ async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
 
 
 @pytest.mark.parametrize("behind", [True, False])
-async def test_ack_closes_no_receipt_that_is_newer_than_its_manifest(
+async def test_ack_closes_no_delivery_receipt_that_is_newer_than_the_acknowledged_update(
     lab: DispatchLab, *, behind: bool
 ) -> None:
     """A newer receipt belongs to a delivery in progress, possibly by another manager."""
@@ -230,7 +236,7 @@ async def test_ack_closes_no_receipt_that_is_newer_than_its_manifest(
     assert list_pending_versions(lab, node_id) == ([1] if behind else [])
 
 
-async def test_ack_of_an_outdated_manifest_leaves_old_receipts_open(lab: DispatchLab) -> None:
+async def test_ack_of_an_outdated_manifest_leaves_old_delivery_receipts_open(lab: DispatchLab):
     node_id, service_id = await issue_two_versions(lab)
     last = get_revision(lab)
     late = msgspec.structs.replace(last, number=last.number - 1)
@@ -239,7 +245,7 @@ async def test_ack_of_an_outdated_manifest_leaves_old_receipts_open(lab: Dispatc
     assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_receipts_stay_open_after_a_failed_ack_until_a_successful_ack(
+async def test_delivery_receipts_stay_open_after_a_failed_ack_until_a_successful_ack(
     lab: DispatchLab,
 ) -> None:
     node_id, service_id = await issue_two_versions(lab)
@@ -255,7 +261,7 @@ async def test_receipts_stay_open_after_a_failed_ack_until_a_successful_ack(
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: DispatchLab) -> None:
+async def test_delivery_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: DispatchLab):
     node_id, service_id = await place_and_issue(lab, "db")
     last = get_revision(lab)
     message = msgspec.structs.replace(build_ack(service_id), revision=last)
@@ -263,8 +269,8 @@ async def test_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: Disp
     assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_ack_for_one_service_leaves_receipts_of_another_open(lab: DispatchLab) -> None:
-    """Two services on one node use the secret, and one manifest gave both its new version."""
+async def test_ack_for_one_service_leaves_delivery_receipts_of_another_open(lab: DispatchLab):
+    """This holds even if both services are on one node, and got the same secret in one message."""
     node_id = await lab.deploy_service("db")
     await lab.create_service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
     await lab.run_rounds(lab.duty())

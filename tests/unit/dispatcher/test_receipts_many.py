@@ -1,4 +1,6 @@
-"""Receipts are written for any number of references, and one node cannot fail another's write."""
+"""Deliveries are recorded however many secrets a service has, and a failure for one node does not
+affect the others.
+"""
 
 import asyncio
 from collections.abc import Coroutine
@@ -49,7 +51,7 @@ async def place_service_per_node(lab: DispatchLab, count: int, *sources: str) ->
     return nodes
 
 
-async def test_service_with_the_maximum_of_references_gets_all_secrets(
+async def test_service_with_the_maximum_number_of_secrets_gets_them_all(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service(*NAMES)
@@ -63,7 +65,7 @@ async def test_service_with_the_maximum_of_references_gets_all_secrets(
     assert all(receipt.acked_at is not None for receipt in receipts)
 
 
-async def test_maximum_of_references_with_previous_versions_all_get_receipts(
+async def test_deliveries_are_recorded_for_the_maximum_number_of_secrets_with_previous_versions(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service(*NAMES)
@@ -82,10 +84,12 @@ async def test_maximum_of_references_with_previous_versions_all_get_receipts(
     assert count_open_receipts(lab, node_id) == 2 * MAX_REFERENCES
 
 
-async def test_shared_receipt_write_succeeds_if_it_grows_during_a_retry(
+async def test_batched_write_of_delivery_receipts_succeeds_even_if_it_grows_during_a_retry(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """One node drops all its files before the retry, so it needs many more receipts."""
+    """A batch grows if a node removes its files before the retry, because they must all be
+    delivered and recorded again.
+    """
     nodes = await place_service_per_node(lab, 4, *NAMES[:58])
     dropping = nodes[0]
     (found,) = get_assignments(lab, dropping).values()
@@ -108,7 +112,7 @@ async def test_shared_receipt_write_succeeds_if_it_grows_during_a_retry(
 async def commit_unseen(
     engine: WatchedEngine, change: Coroutine[object, object, None]
 ) -> asyncio.Task[None]:
-    """Start `change`, and return its task once the engine has committed it."""
+    """Start `change`, and return its asyncio task once the storage engine has committed it."""
     before = await engine.barrier()
     changing = asyncio.create_task(change)
     while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision
@@ -116,7 +120,7 @@ async def commit_unseen(
     return changing
 
 
-async def test_write_conflicts_of_one_node_do_not_block_receipts_of_others(
+async def test_write_conflicts_of_one_node_do_not_block_delivery_receipts_of_others(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     nodes = await place_service_per_node(hooked_lab, 3)
@@ -131,7 +135,7 @@ async def test_write_conflicts_of_one_node_do_not_block_receipts_of_others(
 
 
 def build_conflict_hook(store: SealedStore, node_id: NodeId) -> Hook:
-    """Return a hook that rewrites the node's record, to cause a write conflict."""
+    """Return a callback that rewrites the node's record, to cause a write conflict."""
 
     def decide(view: View) -> Write:
         stored = view.nodes.get(node_id)
@@ -144,7 +148,7 @@ def build_conflict_hook(store: SealedStore, node_id: NodeId) -> Hook:
     return change
 
 
-async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
+async def test_write_too_large_for_the_storage_engine_does_not_end_the_agents_session(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     node_id = await hooked_lab.deploy_service("db")
@@ -165,7 +169,9 @@ async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
     assert [file.version for assignment in delta.changed for file in assignment.files] == [2]
 
 
-async def test_each_node_has_its_own_audit_entry(lab: DispatchLab, stores: StoreFixture) -> None:
+async def test_batched_delivery_writes_a_separate_audit_entry_for_each_node(
+    lab: DispatchLab, stores: StoreFixture
+):
     nodes = await place_service_per_node(lab, 3, "other")
     assert await ensure_receipts(lab, nodes) == [None] * 3
     audited: dict[str, set[str]] = {}

@@ -1,5 +1,6 @@
-"""One delivery record holds many nodes' receipts. All managers read the same receipts from it, also
-after a restart or an upgrade."""
+"""The delivery receipts of many nodes are stored in one record. All managers must read the same
+receipts from it, even after a restart or an upgrade.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -50,7 +51,7 @@ async def place_global_service(lab: DispatchLab, count: int = COUNT) -> list[Nod
 def read_receipts_and_statuses(
     view: View,
 ) -> tuple[dict[str, ReceiptRecord], dict[str, TaskStatusRecord]]:
-    """Return receipts and statuses, by id."""
+    """Return delivery receipts and statuses, by id."""
     receipts = {stored.record.id: stored.record for stored in view.receipts.values()}
     return receipts, {stored.record.id: stored.record for stored in view.task_statuses.values()}
 
@@ -75,7 +76,7 @@ async def acknowledge_all(
     await asyncio.gather(*acks)
 
 
-async def test_newly_started_manager_sees_the_same_receipts_and_statuses(
+async def test_newly_started_manager_sees_the_same_delivery_receipts_and_statuses(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """A starting manager reads the records in a different order than they were written."""
@@ -139,10 +140,12 @@ async def test_ack_split_into_writes_never_shows_old_health_for_a_new_version(
     assert seen[-1] == ({1}, None), "it is asked anew"
 
 
-async def test_acknowledging_a_new_versions_receipt_resets_the_task_health(
+async def test_acknowledging_a_new_secret_version_resets_the_tasks_health(
     lab: DispatchLab,
 ) -> None:
-    """A health report from the node's previous session can land between two writes of an ack."""
+    """An ack may be stored in two writes. A late health report about the old version can arrive
+    between them, and must not count for the new version.
+    """
     (node_id,) = await place_global_service(lab, 1)
     (service_id,) = get_assignments(lab, node_id)
     keys = lab.key_of("db"), lab.key_of("key")
@@ -168,7 +171,7 @@ async def roll_back(lab: DispatchLab) -> None:
 async def test_concurrent_acks_through_two_managers_are_all_stored(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """The nodes' receipts share one record, which both managers write."""
+    """The nodes' delivery receipts share one record, which both managers write."""
     nodes = await place_global_service(lab, 8)
     assert await ensure_receipts(lab, nodes) == [None] * len(nodes)
     assert len(lab.view.deliveries) == 1
@@ -185,10 +188,12 @@ async def test_concurrent_acks_through_two_managers_are_all_stored(
     assert len(lab.view.task_statuses) == len(nodes)
 
 
-async def test_one_ack_updates_duplicate_receipts_from_two_managers(
+async def test_one_ack_updates_duplicate_delivery_receipts_from_two_managers(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """A node reports a removal only once, so a missed duplicate would stay open for ever."""
+    """Two managers may record the same delivery. A node reports a file's removal only once, so a
+    record that the ack missed would stay open for ever.
+    """
     nodes = await place_global_service(lab, 1)
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     await asyncio.gather(ensure_receipts(lab, nodes), ensure_receipts(other, nodes))
@@ -204,7 +209,7 @@ async def test_one_ack_updates_duplicate_receipts_from_two_managers(
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_receipts_from_format_1_are_still_updated_after_the_upgrade(
+async def test_delivery_receipts_from_store_format_1_are_still_updated_after_a_cluster_upgrade(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     nodes = await place_global_service(lab)
@@ -227,7 +232,7 @@ async def test_receipts_from_format_1_are_still_updated_after_the_upgrade(
     assert read_receipts_and_statuses(other.view) == read_receipts_and_statuses(lab.view)
 
 
-async def test_receipts_in_one_record_expire_separately_for_each_version(lab: DispatchLab) -> None:
+async def test_delivery_receipts_in_one_record_expire_separately_for_each_version(lab: DispatchLab):
     nodes = await place_global_service(lab)
     await ensure_receipts(lab, nodes)
     await lab.remove_service("red")
@@ -257,7 +262,7 @@ async def test_receipts_in_one_record_expire_separately_for_each_version(lab: Di
     assert len(lab.view.deliveries) == len(lab.view.receipts) == 0
 
 
-async def test_late_receipt_of_a_lagging_manager_does_not_undo_the_ack(lab, stores):
+async def test_delivery_recorded_late_by_a_lagging_manager_stays_acknowledged(lab, stores):
     nodes = await place_global_service(lab, 1)
     (service_id,) = get_assignments(lab, nodes[0])
     async with run_lagging_manager(lab, stores) as (behind, engine):

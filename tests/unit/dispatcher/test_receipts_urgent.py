@@ -1,4 +1,4 @@
-"""A small rotation overtakes the queued receipts of many new tasks, which are still all written."""
+"""A rotation on few nodes is delivered ahead of a backlog of new tasks, none of which is lost."""
 
 import asyncio
 
@@ -14,7 +14,9 @@ NODES, SERVICES = 32, 20
 @pytest.mark.threat("T-178")
 @pytest.mark.control("T-178", without="cluster/dispatcher/receipts.py::Receipts.hurry")
 @pytest.mark.parametrize("hurries", [True, False])
-async def test_rotation_overtakes_queued_receipts_of_new_tasks(lab, monkeypatch, hurries):
+async def test_rotation_is_delivered_ahead_of_queued_deliveries_to_new_tasks(
+    lab, monkeypatch, hurries
+):
     if not hurries:
         monkeypatch.setattr(Receipts, "hurry", lambda *_: None)
     small = await lab.deploy_service("db")

@@ -102,7 +102,9 @@ async def test_unhealthy_task_stays_unless_the_service_sets_replace_after(lab: C
 
 
 @pytest.mark.parametrize("healthy", [True, None])
-async def test_task_with_good_or_unknown_health_is_not_moved(lab: ControlLab, healthy: bool | None):
+async def test_task_that_is_healthy_or_of_unknown_health_is_not_moved(
+    lab: ControlLab, healthy: bool | None
+):
     duty = await deploy_web(lab, 2)
     first = get_node_of_web(lab)
     await report_health(lab, first, healthy=healthy)
@@ -146,7 +148,9 @@ async def test_always_unhealthy_task_moves_at_most_five_times_an_hour(lab: Contr
     )
 
 
-async def test_full_task_history_keeps_the_entry_of_an_avoided_node(lab: ControlLab) -> None:
+async def test_trimming_task_history_keeps_the_entry_that_makes_placement_avoid_a_node(
+    lab: ControlLab,
+):
     duty = await deploy_web(lab, 3)
     first = get_node_of_web(lab)
     left = lab.view.node_by_name(first)
@@ -297,7 +301,7 @@ async def test_scaling_down_removes_unhealthy_tasks_first(lab: ControlLab) -> No
 
 
 @pytest.mark.parametrize("seconds", [1.0, -5.0, 1e9, float("nan")])
-async def test_replace_after_out_of_range_is_refused(lab: ControlLab, seconds: float) -> None:
+async def test_out_of_range_replace_after_option_is_refused(lab: ControlLab, seconds: float):
     health = HealthDraft(process=True, replace_after_s=seconds)
     with pytest.raises(InvalidRequest, match="unhealthy task is replaced"):
         await lab.services.create(lab.context(), build_service_draft("web", health=health))

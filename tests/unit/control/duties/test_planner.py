@@ -24,7 +24,7 @@ from tests.unit.control.duties.counted_lines import LineCounter
 
 
 class Cluster:
-    """A planner on an in-memory view, into which tests write records directly."""
+    """A task placement planner on an in-memory store view, which tests fill with records."""
 
     def __init__(self):
         self.view, self.clock, self.alive = View(str.encode), ManualClock(), {"m1", "m2"}
@@ -202,7 +202,7 @@ async def test_planning_cost_of_a_node_change_does_not_grow_with_cluster_size(ch
     assert await count_planning_lines(change, 400) <= 1.05 * await count_planning_lines(change, 20)
 
 
-async def test_node_of_a_dead_manager_loses_its_task_by_timeout_alone():
+async def test_task_moves_after_a_timeout_if_its_node_was_connected_to_a_dead_manager():
     cluster = Cluster()
     cluster.put_node("n1")
     cluster.put_status("n1", manager_id="m2")

@@ -12,7 +12,7 @@ TIMEOUT_S = 30.0
 
 
 class RecordingDuty:
-    """A fake duty that records, for each pass of its loop, whether a timeout started it."""
+    """A fake background job that records, for each run, whether a timeout started it."""
 
     def __init__(self, lab: ControlLab, wait_s: float) -> None:
         self.loop = ReconcileLoop(lab.view, changes_of(Kind.SERVICE), self.reconcile)

@@ -1,4 +1,4 @@
-"""Duties stay cheap in large clusters. These tests count operations instead of measuring time."""
+"""Background jobs stay cheap in large clusters. The tests count operations instead of time."""
 
 import itertools
 import random
@@ -198,7 +198,7 @@ def test_deadline_index_has_exactly_the_secrets_that_may_retire_or_expire() -> N
     assert 0 < len(asks) < len(known)
 
 
-def test_schedule_index_lists_a_secret_only_while_it_has_a_schedule() -> None:
+def test_rotation_schedule_index_lists_a_secret_only_while_it_has_a_schedule() -> None:
     view = View(str.encode)
     secret = build_secrets()[0]
     view.put(Stored(secret, 1, 1))

@@ -1,4 +1,4 @@
-"""Waits keep their length when a wall clock that was ahead is set back."""
+"""Timeouts and delays keep their length when a wall clock that was ahead is set back."""
 
 from datetime import timedelta
 
@@ -24,7 +24,7 @@ def set_clock_back(clock: ManualClock, by: timedelta = AHEAD) -> None:
     clock.jump(clock.now() - by)
 
 
-def test_record_clock_follows_wall_clock_if_no_timestamp_is_in_the_future() -> None:
+def test_per_record_clock_equals_wall_clock_if_no_timestamp_is_in_the_future() -> None:
     clock = ManualClock()
     times, now_s = RecordClocks(clock), clock.now_s()
     assert times.now_s("a", None) == times.now_s("a", now_s - 5.0) == now_s
@@ -32,7 +32,7 @@ def test_record_clock_follows_wall_clock_if_no_timestamp_is_in_the_future() -> N
     assert times.now_s("a", now_s) == now_s + AHEAD.total_seconds()
 
 
-def test_record_clock_continues_from_a_future_timestamp() -> None:
+def test_per_record_clock_counts_on_from_a_stored_timestamp_that_is_in_the_future() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     assert times.now_s("a", newest_s) == newest_s
@@ -55,8 +55,10 @@ def test_record_clock_continues_from_a_future_timestamp() -> None:
         pytest.param((100.0, 101.0, 102.0, 103.0), id="a further target is healthy at each look"),
     ],
 )
-def test_record_clock_advances_steadily_when_newest_timestamp_changes(newest_s: tuple[float, ...]):
-    """Otherwise each new timestamp would restart a wait, which might never end."""
+def test_per_record_clock_advances_steadily_when_the_record_gets_a_newer_timestamp(
+    newest_s: tuple[float, ...],
+):
+    """If each new timestamp reset the clock, a timeout on that record might never expire."""
     clock = ManualClock()
     times, start_s = RecordClocks(clock), clock.now_s()
     readings = []
@@ -66,7 +68,7 @@ def test_record_clock_advances_steadily_when_newest_timestamp_changes(newest_s: 
     assert readings == [100.0, 105.0, 110.0, 115.0]
 
 
-def test_record_clock_restarts_for_a_forgotten_record() -> None:
+def test_per_record_clock_restarts_after_its_record_is_no_longer_tracked() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     times.now_s("a", newest_s)
@@ -84,7 +86,7 @@ def test_record_clock_restarts_for_a_forgotten_record() -> None:
 async def test_staged_rollout_keeps_its_timing_after_the_clock_is_set_back(
     fleet: Fleet, another_holder: bool
 ) -> None:
-    """The canary was updated, and reported healthy, while the clock was two hours ahead."""
+    """Timestamps written while the clock was two hours ahead must not stall the rollout."""
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     clock.jump(clock.now() + AHEAD)
@@ -155,14 +157,16 @@ def get_canary_state(fleet: Fleet, rollout: str) -> TargetState:
 # --- hooks ---------------------------------------------------------------------------------------
 
 
-async def test_hook_retry_delay_is_still_ten_minutes_after_5000_attempts(rotating: RotationLab):
+async def test_rotation_hook_retry_delay_is_still_ten_minutes_after_5000_attempts(
+    rotating: RotationLab,
+):
     await rotating.start()
     often = msgspec.structs.replace(rotating.rotation, attempts=5_000)
     assert with_attempt(often, 1_000.0).next_try_at == 1_600.0
     assert attempted_at_s(with_attempt(often, 1_000.0)) == 1_000.0
 
 
-async def test_hook_is_retried_on_time_after_the_clock_is_set_back(rotating: RotationLab) -> None:
+async def test_rotation_hook_is_retried_on_time_after_the_clock_is_set_back(rotating: RotationLab):
     clock = rotating.control.clock
     rotating.party.refuses.add(HookAction.PREPARE)
     clock.jump(clock.now() + AHEAD)

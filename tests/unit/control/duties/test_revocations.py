@@ -1,4 +1,6 @@
-"""A pending revocation stays stored and reported until the third party has carried it out."""
+"""A password's pending revocation stays stored and reported until the external system, such as a
+database, has revoked the password.
+"""
 
 import msgspec
 import pytest
@@ -33,7 +35,7 @@ async def keep_nothing(rotating: RotationLab) -> None:
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
 
 
-async def test_old_value_is_retained_until_the_hook_has_revoked_it(rotating: RotationLab) -> None:
+async def test_old_value_is_retained_until_the_rotation_hook_has_revoked_it(rotating: RotationLab):
     await rotate_with_overlap(rotating)
     assert rotating.findings() == []
     rotating.control.clock.advance(HOUR_S)
@@ -44,7 +46,7 @@ async def test_old_value_is_retained_until_the_hook_has_revoked_it(rotating: Rot
 
 
 @pytest.mark.threat("T-110")
-async def test_pinned_version_is_revoked_when_the_pin_is_removed(rotating: RotationLab) -> None:
+async def test_pinned_secret_version_is_revoked_when_the_pin_is_removed(rotating: RotationLab):
     await pin(rotating)
     await rotate(rotating)
     await rotate(rotating, overlap_s=0.0)
@@ -54,7 +56,9 @@ async def test_pinned_version_is_revoked_when_the_pin_is_removed(rotating: Rotat
     assert_only_primary_is_valid(rotating)
 
 
-async def test_rotations_pin_error_is_cleared_after_the_revocation(rotating: RotationLab) -> None:
+async def test_rotation_error_about_a_pinned_version_is_cleared_once_that_version_is_revoked(
+    rotating: RotationLab,
+):
     await pin(rotating)
     await rotate(rotating)
     await unpin(rotating)
@@ -62,7 +66,9 @@ async def test_rotations_pin_error_is_cleared_after_the_revocation(rotating: Rot
     assert rotating.rotation.error == ""
 
 
-async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: RotationLab) -> None:
+async def test_old_password_is_still_revoked_if_its_overlap_period_is_cancelled(
+    rotating: RotationLab,
+):
     await rotate_with_overlap(rotating)
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await rotating.carry_out(moves=2)
@@ -72,7 +78,7 @@ async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: R
     assert_only_primary_is_valid(rotating)
 
 
-async def test_failing_hook_is_called_until_it_works(rotating: RotationLab) -> None:
+async def test_failing_revocation_hook_is_retried_until_it_succeeds(rotating: RotationLab) -> None:
     rotating.party.refuses.add(RETIRE)
     await rotate(rotating)
     await assert_owed(rotating, 1, "failing")
@@ -108,7 +114,9 @@ async def test_failed_rollback_hook_leaves_a_pending_revocation(
 async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     rotating: RotationLab, by: str
 ) -> None:
-    """Revoking sooner is unsafe: the third party may not accept the manually set value."""
+    """The external system may not accept a manually set password, so revoking the old one sooner
+    could leave no password that works.
+    """
     control = rotating.control
     await rotate_with_overlap(rotating)
     if by == "value":
@@ -144,7 +152,9 @@ async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) 
     assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
 
 
-async def test_removed_hook_is_still_called_for_its_pending_revocations(rotating: RotationLab):
+async def test_removed_rotation_hook_is_still_called_for_its_pending_revocations(
+    rotating: RotationLab,
+):
     await pin(rotating)
     await rotate(rotating)
     context = rotating.control.context()
@@ -156,7 +166,9 @@ async def test_removed_hook_is_still_called_for_its_pending_revocations(rotating
     assert_only_primary_is_valid(rotating)
 
 
-async def test_removed_hook_never_receives_a_later_manual_value(rotating: RotationLab) -> None:
+async def test_removed_rotation_hook_never_receives_a_value_that_is_set_manually_later(
+    rotating: RotationLab,
+):
     control = rotating.control
     await pin(rotating)
     await rotate(rotating)
@@ -198,7 +210,7 @@ async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: R
 
 
 @pytest.mark.parametrize("is_rotated", [False, True])
-async def test_manually_replaced_version_blocks_secret_removal_only_after_rotation(
+async def test_unrevoked_manually_replaced_version_blocks_secret_removal_only_after_a_hook_ran(
     rotating: RotationLab, is_rotated: bool
 ) -> None:
     control = rotating.control
@@ -236,7 +248,9 @@ async def test_other_teams_learn_nothing_of_a_revocation(rotating: RotationLab) 
     assert rotating.findings(DEPLOYER) == []
 
 
-async def test_refused_credential_is_never_delivered(rotating: RotationLab) -> None:
+async def test_credential_that_the_external_system_rejects_is_never_delivered(
+    rotating: RotationLab,
+):
     rotating.party.locks_out = True
     await rotate(rotating)
     assert rotating.party.actions() == [PREPARE, ROLLBACK]
@@ -252,7 +266,7 @@ async def test_refused_credential_is_never_delivered(rotating: RotationLab) -> N
         ("program", HookResult(), False, "a custom hook reports only its success"),
     ],
 )
-async def test_login_is_shown_as_checked_only_if_the_hook_verified_it(
+async def test_login_is_shown_as_checked_only_if_the_rotation_hook_verified_it(
     rotating: RotationLab, kind: str, result: HookResult, checked: bool, reason: str
 ) -> None:
     rotating.party.kind, rotating.party.result = kind, result
@@ -262,7 +276,9 @@ async def test_login_is_shown_as_checked_only_if_the_hook_verified_it(
     assert [(row["checked"], row["reason"]) for row in shown["revoked"]] == [(checked, reason)]
 
 
-async def test_other_passwords_are_reported_until_a_revocation_finds_none(rotating: RotationLab):
+async def test_extra_passwords_on_an_account_are_reported_until_a_later_revocation_finds_none(
+    rotating: RotationLab,
+):
     rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)
     await rotate(rotating)
     assert rotating.inspect_rotation()["revoked"][0]["open_sessions"] == 2
@@ -272,10 +288,12 @@ async def test_other_passwords_are_reported_until_a_revocation_finds_none(rotati
     assert_only_primary_is_valid(rotating)
 
 
-async def test_report_of_extra_passwords_warns_that_rotation_outdated_their_numbers(
+async def test_report_of_extra_passwords_warns_that_their_numbering_is_stale_after_a_rotation(
     rotating: RotationLab,
 ) -> None:
-    """After a rotation, the reported number may refer to a password that is still in use."""
+    """A hook identifies an account's extra passwords by position, such as "number 1 of 2". After a
+    rotation, that position may belong to a password that is in use.
+    """
     rotating.party.result = HookResult(other_passwords=("number 1 of 2",))
     await rotate(rotating)
     assert rotating.inspect_rotation()["other_passwords"] == ["number 1 of 2"]

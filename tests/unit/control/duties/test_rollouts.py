@@ -145,7 +145,9 @@ async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
     assert fleet.find_canary() == fleet.nodes[2]
 
 
-async def test_superseding_rollout_rolls_back_to_the_last_good_version(fleet: Fleet) -> None:
+async def test_rollout_that_replaces_an_unfinished_one_rolls_back_to_the_version_before_both(
+    fleet: Fleet,
+):
     """The first rollout's canary keeps its version until the second rollout reaches that node."""
     await fleet.set_up()
     first = await fleet.rotate()

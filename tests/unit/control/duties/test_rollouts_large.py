@@ -88,7 +88,7 @@ async def large(lab):
 
 
 async def measure_group_cost(directory, seed, count):
-    """Return the engine operations and the work that releasing the third group costs."""
+    """Return the store operations and the work needed to update a rollout's third node group."""
     directory.mkdir()
     async with open_sqlite_store(directory, seed) as stores:
         engine = CountingEngine(stores.engine)
@@ -113,7 +113,7 @@ async def measure_group_cost(directory, seed, count):
         return counts
 
 
-async def test_cost_of_a_rollout_group_does_not_grow_with_the_fleet(tmp_path, seed):
+async def test_cost_of_updating_one_group_of_nodes_does_not_grow_with_cluster_size(tmp_path, seed):
     small = await measure_group_cost(tmp_path / "small", seed, COUNT)
     large = await measure_group_cost(tmp_path / "large", seed, 5 * COUNT)
     assert large.transactions == 1, "the step and its audit link"
@@ -123,7 +123,7 @@ async def test_cost_of_a_rollout_group_does_not_grow_with_the_fleet(tmp_path, se
     assert large.work <= 1.05 * small.work
 
 
-async def test_reports_of_a_group_are_stored_in_one_step_unless_a_node_is_late(large):
+async def test_rollout_stores_a_node_groups_reports_in_one_write_unless_a_node_is_late(large):
     steps, (*early, late) = large.record.steps, large.list_released_nodes()
     for node_id in early:
         await large.report_files([node_id])
@@ -195,7 +195,9 @@ async def test_pause_stops_further_groups_and_rollback_reverts_all_nodes(large):
     assert large.record.state is RolloutState.ROLLED_BACK
 
 
-async def test_inspect_since_a_step_returns_only_the_changed_tasks(large, monkeypatch):
+async def test_inspecting_a_rollout_returns_only_tasks_changed_since_the_given_step(
+    large, monkeypatch
+):
     seen = large.status.inspect(ADMIN, large.id)
     await large.complete_group()
     whole = large.status.inspect(ADMIN, large.id)
@@ -218,7 +220,9 @@ async def test_inspect_since_a_step_returns_only_the_changed_tasks(large, monkey
     assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
 
 
-async def test_step_records_are_written_only_after_the_store_upgrade(tmp_path, seed):
+async def test_rollout_steps_get_their_own_records_only_after_a_store_format_upgrade(
+    tmp_path, seed
+):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()

@@ -1,4 +1,4 @@
-"""Tests the rotation duty on a real store, with a fake third party behind the hook."""
+"""Tests the job that rotates secrets, with a real store and a fake external system."""
 
 import asyncio
 from dataclasses import replace
@@ -43,7 +43,9 @@ async def test_rotation_calls_prepare_confirm_and_retire_hooks_in_order(rotating
     assert rotating.party.accepted == {rotating.value()}
 
 
-async def test_old_version_is_primary_until_the_third_party_is_prepared(rotating: RotationLab):
+async def test_old_version_stays_primary_until_the_external_system_has_the_new_password(
+    rotating: RotationLab,
+):
     rotating.party.refuses.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=3)
@@ -52,8 +54,8 @@ async def test_old_version_is_primary_until_the_third_party_is_prepared(rotating
     assert rotating.rotation.error == "prepare: the hook ended with exit status 1"
 
 
-async def test_failed_prepare_hook_is_rolled_back(rotating: RotationLab) -> None:
-    """The third party applies the change here, but its response is lost."""
+async def test_rotation_is_rolled_back_if_its_prepare_hook_fails(rotating: RotationLab) -> None:
+    """A hook call that seems to fail may have changed the password and only lost its response."""
     rotating.party.lost.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=30, step_s=10)
@@ -77,7 +79,9 @@ async def test_failed_confirm_hook_restores_the_previous_version(rotating: Rotat
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_previous_value_survives_keep_0_until_the_hook_confirms(rotating: RotationLab):
+async def test_previous_value_is_stored_until_rotation_is_confirmed_even_if_keep_is_zero(
+    rotating: RotationLab,
+):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
     rotating.party.refuses.add(CONFIRM)
     await rotating.start()
@@ -102,7 +106,9 @@ async def test_failed_retire_hook_is_reported_and_does_not_block_next_rotation(
     assert rotating.rotation.step == RotationStep.DONE
 
 
-async def test_confirmation_waits_for_every_node_that_is_up(rotating: RotationLab) -> None:
+async def test_rotation_is_confirmed_only_after_every_live_node_has_the_new_version(
+    rotating: RotationLab,
+):
     await rotating.start()
     duty = rotating.duty()
     for _ in range(6):
@@ -114,7 +120,7 @@ async def test_confirmation_waits_for_every_node_that_is_up(rotating: RotationLa
     assert rotating.party.actions() == [PREPARE, CONFIRM]
 
 
-async def test_old_credential_is_retired_after_the_overlap(rotating: RotationLab) -> None:
+async def test_old_credential_is_retired_after_the_overlap_period(rotating: RotationLab) -> None:
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=600.0))
     await rotating.start()
     await rotating.carry_out()
@@ -125,7 +131,9 @@ async def test_old_credential_is_retired_after_the_overlap(rotating: RotationLab
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
 
 
-async def test_manual_rotation_aborts_a_running_generated_rotation(rotating: RotationLab) -> None:
+async def test_setting_a_value_manually_aborts_a_running_rotation_to_a_generated_value(
+    rotating: RotationLab,
+):
     control = rotating.control
     rotating.party.refuses.add(PREPARE)
     await rotating.start()
@@ -223,7 +231,9 @@ def build_receipt(rotating: RotationLab) -> ReceiptRecord:
     )
 
 
-async def test_rotation_skips_retire_hook_for_a_pinned_version_and_says_so(rotating: RotationLab):
+async def test_rotation_skips_retire_hook_for_a_pinned_secret_version_and_says_so(
+    rotating: RotationLab,
+):
     await rotating.control.create_service(
         "old", references=(ReferenceDraft(source="db", version=1),), uid=21_001
     )
@@ -237,7 +247,7 @@ async def test_rotation_skips_retire_hook_for_a_pinned_version_and_says_so(rotat
 # --- duty ---------------------------------------------------------------------------------------
 
 
-async def test_rotation_duty_calls_no_hook_after_losing_leadership(
+async def test_rotation_job_calls_no_hook_after_losing_leadership(
     rotating: RotationLab, stores: StoreFixture
 ) -> None:
     first = await stores.engine.campaign("placement", "m1", 5.0)

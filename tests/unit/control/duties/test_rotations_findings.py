@@ -23,7 +23,9 @@ def list_suggested_commands(rotating: RotationLab, principal=ADMIN) -> list[str]
     return [fix["command"] for finding in found for fix in finding.get("fixes", [])[-1:]]
 
 
-async def test_status_suggests_give_up_for_a_rotation_that_is_retrying(failing: RotationLab):
+async def test_status_suggests_the_give_up_option_for_a_rotation_that_is_retrying(
+    failing: RotationLab,
+):
     assert list_suggested_commands(failing) == ["strongroom secret rotate db --give-up"]
     assert list_suggested_commands(failing, AUDITOR) == []
     await failing.scheduled.give_up(failing.control.context(), "db")

@@ -1,4 +1,4 @@
-"""Passwords that a hook has set must still be revoked after the secret's hook changes."""
+"""Passwords that a rotation hook has set must still be revoked after the secret's hook changes."""
 
 import pytest
 
@@ -38,8 +38,10 @@ def list_pending_revocations(rotating: RotationLab) -> list[tuple[int, str, str]
 
 
 @pytest.mark.parametrize("moves", range(7))
-async def test_reattached_hook_revokes_all_passwords_that_it_set(rotating: RotationLab, moves: int):
-    """The hook is removed at each step of a rotation in turn."""
+async def test_reattached_rotation_hook_revokes_all_passwords_that_it_set(
+    rotating: RotationLab, moves: int
+):
+    """This must hold at whichever step of a rotation the hook was detached from the secret."""
     await rotating.start(overlap_s=HOUR_S)
     await rotating.carry_out(moves)
     await set_hook(rotating, "")
@@ -52,7 +54,7 @@ async def test_reattached_hook_revokes_all_passwords_that_it_set(rotating: Rotat
     assert_only_primary_is_valid(rotating)
 
 
-async def test_version_restored_after_hook_removal_still_needs_revocation_later(
+async def test_version_restored_after_rotation_hook_removal_still_needs_revocation_later(
     rotating: RotationLab,
 ) -> None:
     control = rotating.control
@@ -66,7 +68,9 @@ async def test_version_restored_after_hook_removal_still_needs_revocation_later(
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_value_stored_again_after_hook_removal_still_needs_revocation(rotating: RotationLab):
+async def test_value_stored_again_after_rotation_hook_removal_still_needs_revocation(
+    rotating: RotationLab,
+):
     await pin(rotating)
     await rotate(rotating)
     await set_hook(rotating, "")
@@ -76,7 +80,9 @@ async def test_value_stored_again_after_hook_removal_still_needs_revocation(rota
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_abandoning_former_hooks_revocation_keeps_that_of_current_hook(rotating: RotationLab):
+async def test_abandoning_a_former_hooks_revocation_leaves_the_current_hooks_revocation_pending(
+    rotating: RotationLab,
+):
     await set_hook(rotating, "other")
     await rotate(rotating, overlap_s=HOUR_S)
     assert list_pending_revocations(rotating) == [

@@ -56,7 +56,7 @@ async def test_urgent_rotation_revokes_old_passwords_while_the_node_is_down(rota
 
 
 @pytest.mark.parametrize("held", [1, 2])
-async def test_cancelled_rotation_leaves_the_password_that_the_node_has(
+async def test_cancelled_rotation_does_not_revoke_the_password_that_a_down_node_has(
     rotating: RotationLab, held: int
 ) -> None:
     await rotate_without_node(rotating)

@@ -20,7 +20,9 @@ from tests.unit.control.operations.rotating import (
 )
 
 
-async def test_without_an_overlap_the_old_version_is_retired_once_nothing_needs_it(lab: ControlLab):
+async def test_without_an_overlap_period_the_old_version_is_retired_once_nothing_needs_it(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     await rotate(lab, b"2")
     await run_placement(lab)
@@ -46,7 +48,7 @@ async def test_an_unfinished_rollout_keeps_the_old_version_active(lab: ControlLa
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
-async def test_an_overlap_keeps_the_old_version_active_until_it_is_over(lab: ControlLab) -> None:
+async def test_an_overlap_period_keeps_the_old_version_active_until_it_is_over(lab: ControlLab):
     await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
@@ -58,7 +60,7 @@ async def test_an_overlap_keeps_the_old_version_active_until_it_is_over(lab: Con
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
-async def test_unresponsive_node_does_not_prolong_an_overlap(lab: ControlLab) -> None:
+async def test_unresponsive_node_does_not_prolong_an_overlap_period(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.create_secret("db", b"1")
     await lab.create_service("web", "db")
@@ -69,7 +71,7 @@ async def test_unresponsive_node_does_not_prolong_an_overlap(lab: ControlLab) ->
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
-async def test_overlaps_of_several_rotations_end_each_at_its_own_time(lab: ControlLab) -> None:
+async def test_overlap_periods_of_several_rotations_end_each_at_its_own_time(lab: ControlLab):
     await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await rotate(lab, b"3", VersionTerms(overlap_s=60.0))
@@ -80,7 +82,9 @@ async def test_overlaps_of_several_rotations_end_each_at_its_own_time(lab: Contr
     assert get_version_states(lab) == {1: "active", 2: "retired", 3: "primary"}
 
 
-async def test_overlap_ends_on_time_after_a_change_of_leader(lab: ControlLab, second: ControlLab):
+async def test_overlap_period_ends_on_time_after_a_change_of_leader(
+    lab: ControlLab, second: ControlLab
+):
     await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
@@ -91,7 +95,7 @@ async def test_overlap_ends_on_time_after_a_change_of_leader(lab: ControlLab, se
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
-async def test_retirement_on_another_manager_respects_a_newer_rotation(
+async def test_job_that_retires_versions_respects_an_overlap_period_set_on_another_manager(
     lab: ControlLab, second: ControlLab
 ) -> None:
     await lab.create_secret("db", b"1")
@@ -105,7 +109,7 @@ async def test_retirement_on_another_manager_respects_a_newer_rotation(
     assert get_version_states(lab) == {1: "retired", 2: "active", 3: "primary"}
 
 
-async def test_default_overlap_ends_early_when_the_old_version_expires(lab: ControlLab) -> None:
+async def test_default_overlap_period_ends_early_when_the_old_version_expires(lab: ControlLab):
     await lab.secrets.create(
         lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(overlap_s=600, expires_in_s=900)
     )
@@ -119,7 +123,9 @@ async def test_default_overlap_ends_early_when_the_old_version_expires(lab: Cont
     assert get_version_states(lab)[1] == "retired"
 
 
-async def test_reference_to_previous_version_keeps_it_active_unless_overlap_is_set(lab: ControlLab):
+async def test_previous_version_that_a_service_mounts_stays_active_unless_an_overlap_is_set(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), build_service_draft("web", references=(both,)))
@@ -131,7 +137,7 @@ async def test_reference_to_previous_version_keeps_it_active_unless_overlap_is_s
     assert get_version_states(lab) == {1: "destroyed", 2: "retired", 3: "primary"}
 
 
-async def test_rotation_with_zero_overlap_ends_earlier_overlaps(lab: ControlLab) -> None:
+async def test_rotation_with_zero_overlap_ends_earlier_overlap_periods(lab: ControlLab) -> None:
     await lab.create_secret("db", b"1")
     await rotate(lab, b"2", VersionTerms(overlap_s=3600))
     await rotate(lab, b"3", VersionTerms(overlap_s=0))
@@ -154,7 +160,7 @@ async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> N
     assert details == ["db/1 retired", "db/2 retired, db/1 destroyed"]
 
 
-async def test_rapid_rotations_retire_old_versions_without_the_background_duty(lab: ControlLab):
+async def test_rapid_rotations_retire_old_versions_without_the_background_job(lab: ControlLab):
     await lab.create_secret("db", b"1")
     for number in range(2, CROWDED + 3):
         await rotate(lab, str(number).encode(), VersionTerms(overlap_s=0))
@@ -164,7 +170,9 @@ async def test_rapid_rotations_retire_old_versions_without_the_background_duty(l
     assert len(lab.view.secret_values) == list(found.values()).count("active") + 2
 
 
-async def test_too_many_overlaps_are_refused_and_the_primary_stays(lab: ControlLab) -> None:
+async def test_rotation_is_refused_if_too_many_old_versions_are_still_in_their_overlap_period(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     for _ in range(MAX_ACTIVE):
         await rotate(lab, b"x", OVERLAP)
@@ -189,7 +197,7 @@ async def test_concurrent_rotations_on_two_managers_get_different_versions(
     assert get_version_states(lab) == {1: "active", 2: "active", 3: "primary"}
 
 
-async def test_staged_rollout_keeps_the_old_version_beyond_its_overlap(lab: ControlLab):
+async def test_staged_rollout_keeps_the_old_version_beyond_its_overlap_period(lab: ControlLab):
     """Tasks that are not updated yet need the old version, and so does a rollback."""
     await lab.join("n1")
     await lab.create_secret("db", b"1")

@@ -30,25 +30,31 @@ async def is_rotated_without_n1(rotating: RotationLab) -> bool:
     return rotating.secret.next_number > before
 
 
-async def test_schedule_waits_while_the_only_task_is_down(rotating: RotationLab) -> None:
+async def test_scheduled_rotation_waits_while_the_only_task_using_the_secret_is_down(
+    rotating: RotationLab,
+):
     assert not await is_rotated_without_n1(rotating)
     await rotating.control.set_node_state(rotating.node_id, NodeState.READY)
     await rotating.carry_out()
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_schedule_rotates_if_at_least_one_task_is_up(rotating: RotationLab) -> None:
+async def test_scheduled_rotation_runs_if_at_least_one_task_using_the_secret_is_up(
+    rotating: RotationLab,
+):
     await add_task(rotating)
     assert await is_rotated_without_n1(rotating)
 
 
-async def test_schedule_without_a_hook_does_not_wait_for_a_down_node(rotating: RotationLab) -> None:
+async def test_scheduled_rotation_without_a_hook_does_not_wait_for_a_down_node(
+    rotating: RotationLab,
+):
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     assert await is_rotated_without_n1(rotating)
 
 
 @pytest.mark.parametrize("has_pin", [False, True])
-async def test_schedule_of_unused_secret_waits_for_a_down_node_only_if_pinned(
+async def test_scheduled_rotation_waits_for_a_down_node_if_secret_is_pinned_but_not_if_unused(
     rotating: RotationLab, has_pin: bool
 ) -> None:
     control = rotating.control
@@ -59,14 +65,16 @@ async def test_schedule_of_unused_secret_waits_for_a_down_node_only_if_pinned(
     assert await is_rotated_without_n1(rotating) is not has_pin
 
 
-async def test_schedule_of_exposed_secret_does_not_wait_for_a_down_node(rotating: RotationLab):
+async def test_scheduled_rotation_of_a_compromised_secret_does_not_wait_for_a_down_node(
+    rotating: RotationLab,
+):
     exposed = msgspec.structs.replace(rotating.secret.primary, exposed_at=1.0, exposed_by="n9")
     await rotating.control.write(msgspec.structs.replace(rotating.secret, versions=(exposed,)))
     assert await is_rotated_without_n1(rotating)
 
 
 @pytest.mark.parametrize("draft", [{}, {"overlap_s": 0.0}])
-async def test_requested_rotation_runs_while_the_schedule_waits_for_a_node(
+async def test_manually_requested_rotation_runs_while_a_scheduled_one_waits_for_a_node(
     rotating: RotationLab, draft: dict
 ) -> None:
     assert not await is_rotated_without_n1(rotating)
@@ -75,20 +83,24 @@ async def test_requested_rotation_runs_while_the_schedule_waits_for_a_node(
     assert rotating.secret.primary.number == 2
 
 
-async def test_revocation_goes_on_while_the_schedule_waits(rotating: RotationLab) -> None:
+async def test_old_password_is_still_revoked_while_a_scheduled_rotation_waits_for_a_node(
+    rotating: RotationLab,
+):
     await rotate_with_overlap(rotating)
     assert not await is_rotated_without_n1(rotating)
     assert rotating.party.accepted == {rotating.value(2)}
 
 
 async def run_failing_rotation(rotating: RotationLab) -> float:
-    """Let a rotation fail, and return the time until the schedule is due."""
+    """Let a rotation fail, and return the time until the next scheduled rotation."""
     await rotating.carry_out(moves=20, step_s=20)
     assert rotating.rotation.step is RotationStep.FAILED
     return rotating.secret.schedule.next_at - rotating.control.clock.now_s()
 
 
-async def test_failed_prepare_is_repeated_until_five_revocations_fail(rotating: RotationLab):
+async def test_failed_rotation_is_retried_within_an_hour_until_five_revocations_are_failing(
+    rotating: RotationLab,
+):
     rotating.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
     for failing in range(6):
         assert len(rotating.secret.revocations) == failing
@@ -97,19 +109,23 @@ async def test_failed_prepare_is_repeated_until_five_revocations_fail(rotating: 
         assert HOUR_S / 2 < left_s <= HOUR_S if failing < 5 else left_s > EVERY_S / 2
 
 
-async def test_refused_credential_is_not_tried_again_early(rotating: RotationLab) -> None:
+async def test_rotation_whose_credential_was_rejected_is_not_retried_ahead_of_schedule(
+    rotating: RotationLab,
+):
     rotating.party.locks_out = True
     await advance_until_due(rotating)
     assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
-async def test_failed_confirm_is_not_tried_again_early(rotating: RotationLab) -> None:
+async def test_rotation_whose_confirm_hook_failed_is_not_retried_ahead_of_schedule(
+    rotating: RotationLab,
+):
     rotating.party.refuses.add(HookAction.CONFIRM)
     await advance_until_due(rotating)
     assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
-async def test_failed_manual_rotation_is_not_retried_early(rotating: RotationLab) -> None:
+async def test_failed_manual_rotation_is_not_retried_ahead_of_schedule(rotating: RotationLab):
     rotating.party.refuses.add(HookAction.PREPARE)
     await rotating.start()
     assert await run_failing_rotation(rotating) > EVERY_S / 2

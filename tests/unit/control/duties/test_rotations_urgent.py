@@ -20,10 +20,10 @@ from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 
 @pytest.mark.parametrize("moves", range(7))
-async def test_urgent_rotation_leaves_only_a_value_that_no_node_had(
+async def test_after_an_urgent_rotation_no_password_that_a_node_had_before_is_valid(
     rotating: RotationLab, moves: int
 ) -> None:
-    """The urgent request arrives at each step of a running rotation in turn."""
+    """This must hold at whichever step of another rotation the urgent one is requested."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves)
@@ -56,7 +56,9 @@ async def test_urgent_rotation_completes_after_a_running_rollback(
 async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leaked version is no longer primary, but is still valid because of its overlap."""
+    """A leaked version that was already replaced may still be valid for its overlap period, so an
+    urgent rotation must revoke it too.
+    """
 
     async def is_accepted_afterwards() -> bool:
         stolen = rotating.value()
@@ -70,8 +72,10 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     assert await is_accepted_afterwards()
 
 
-async def test_running_overlap_ends_before_the_next_value_is_prepared(rotating: RotationLab):
-    """A third party may have room for two credentials only."""
+async def test_overlap_period_of_an_old_password_ends_before_another_password_is_added(
+    rotating: RotationLab,
+):
+    """An external system may allow only two passwords per account, so a third would not fit."""
     await rotate_with_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.carry_out()
@@ -89,7 +93,7 @@ async def test_urgent_rotation_does_not_wait_for_a_node_that_is_down(rotating: R
     assert rotating.party.accepted == {rotating.value(3)}
 
 
-async def test_urgent_rotation_replaces_a_paused_rollout_and_has_its_own_policy(
+async def test_urgent_rotation_replaces_a_paused_rollout_and_uses_its_own_failure_policy(
     rotating: RotationLab,
 ) -> None:
     control = rotating.control
@@ -111,7 +115,9 @@ async def test_urgent_rotation_replaces_a_paused_rollout_and_has_its_own_policy(
     assert rollout.policy.on_failure is FailureAction.CONTINUE
 
 
-async def test_urgent_request_during_a_hook_call_does_not_repeat_the_call(rotating: RotationLab):
+async def test_urgent_rotation_requested_during_a_hook_call_does_not_repeat_that_call(
+    rotating: RotationLab,
+):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves=1)
@@ -157,7 +163,9 @@ async def test_request_with_another_generator_is_queued_as_a_separate_rotation(
     assert len(rotating.value()) == 64
 
 
-async def test_later_request_does_not_add_an_overlap_to_an_urgent_rotation(rotating: RotationLab):
+async def test_later_request_does_not_add_an_overlap_period_to_an_urgent_rotation(
+    rotating: RotationLab,
+):
     await rotate_with_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.start(overlap_s=HOUR_S)
@@ -166,12 +174,14 @@ async def test_later_request_does_not_add_an_overlap_to_an_urgent_rotation(rotat
 
 
 @pytest.mark.parametrize("overlap_s", [-1.0, float("nan"), 400 * 86_400.0])
-async def test_overlap_out_of_range_is_refused(rotating: RotationLab, overlap_s: float) -> None:
+async def test_overlap_period_out_of_range_is_refused(rotating: RotationLab, overlap_s: float):
     with pytest.raises(InvalidRequest, match="overlap"):
         await rotating.start(overlap_s=overlap_s)
 
 
-async def test_overlaps_of_other_secrets_block_no_schedule(rotating: RotationLab) -> None:
+async def test_scheduled_rotation_is_not_blocked_by_overlap_periods_of_other_secrets(
+    rotating: RotationLab,
+):
     control = rotating.control
     for number in range(MAX_OPEN):
         await control.create_secret(f"s{number}")
@@ -184,7 +194,7 @@ async def test_overlaps_of_other_secrets_block_no_schedule(rotating: RotationLab
     assert rotating.secret.primary.number == 2
 
 
-async def test_long_overlap_neither_delays_the_schedule_nor_is_shortened_by_it(
+async def test_long_overlap_period_neither_delays_a_scheduled_rotation_nor_is_cut_short_by_it(
     rotating: RotationLab,
 ) -> None:
     await rotating.start(overlap_s=1.5 * EVERY_S)
@@ -198,7 +208,7 @@ async def test_long_overlap_neither_delays_the_schedule_nor_is_shortened_by_it(
     assert rotating.party.accepted == {rotating.value(3)}
 
 
-async def test_overdue_schedule_is_reported_until_it_starts(rotating: RotationLab) -> None:
+async def test_overdue_scheduled_rotation_is_reported_until_it_starts(rotating: RotationLab):
     await rotating.start()
     duty = rotating.duty()
     for _ in range(4):

@@ -38,13 +38,15 @@ def count_overdue(lab: ControlLab) -> int:
     return len(overdue(lab.view, lab.clock.now_s(), 0.0))
 
 
-async def test_sweep_keeps_records_that_have_not_expired(lab: ControlLab) -> None:
+async def test_periodic_cleanup_keeps_records_that_have_not_expired(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.create_token()
     assert count_overdue(lab) == 0
 
 
-async def test_sweep_deletes_cached_join_replies_but_keeps_nodes_and_operators(lab: ControlLab):
+async def test_periodic_cleanup_deletes_cached_join_replies_but_keeps_nodes_and_operators(
+    lab: ControlLab,
+):
     node_id = await lab.join("n1")
     response = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
     token = JoinToken.parse(str(response.body["token"]))
@@ -62,7 +64,7 @@ async def test_sweep_deletes_cached_join_replies_but_keeps_nodes_and_operators(l
     assert operator.record.serials
 
 
-async def test_sweep_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab) -> None:
+async def test_periodic_cleanup_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab):
     node_id = await lab.join("n1")
     await lab.create_service("web")
     duty = lab.duty()
@@ -78,7 +80,7 @@ async def test_sweep_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab
     assert len(lab.view.nodes) == 0
 
 
-async def test_large_sweep_is_split_over_several_transactions(lab: ControlLab) -> None:
+async def test_large_periodic_cleanup_is_split_over_several_transactions(lab: ControlLab) -> None:
     for _ in range(STEPS_PER_WRITE + 5):
         await lab.create_token()
     lab.clock.advance(timedelta(hours=2))
@@ -104,7 +106,7 @@ def build_request_record(number: int, expires_at: float) -> RequestRecord:
     )
 
 
-async def test_a_sweep_goes_on_until_nothing_is_overdue(lab: ControlLab) -> None:
+async def test_periodic_cleanup_continues_until_no_expired_record_is_left(lab: ControlLab) -> None:
     count = 5 * STEPS_PER_WRITE + 7
     for start in range(0, count, 100):
         numbers = range(start, min(start + 100, count))
@@ -169,7 +171,9 @@ async def test_finished_rollouts_are_pruned_by_end_time_not_start_time(lab: Cont
 
 
 class RetirementRunner:
-    """Runs `Retirement` with a commit function that records audit details and can fail."""
+    """Runs the job that retires old secret versions, records its audit entries, and can make its
+    writes fail.
+    """
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -196,7 +200,7 @@ def runner(lab: ControlLab) -> RetirementRunner:
     return RetirementRunner(lab)
 
 
-async def test_retirement_runs_again_when_the_next_overlap_ends(
+async def test_job_that_retires_versions_runs_again_when_the_next_overlap_period_ends(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
     await lab.create_secret("db")
@@ -210,10 +214,10 @@ async def test_retirement_runs_again_when_the_next_overlap_ends(
     assert runner.details == ["db/1 retired"]
 
 
-async def test_expiry_warning_is_audited_once_across_leaders(
+async def test_expiry_warning_is_audited_only_once_even_if_the_leader_changes(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    """Setting a new expiry causes a new warning."""
+    """The warning is repeated only if the secret gets a new expiry date."""
     terms = VersionTerms(expires_in_s=10.0)
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), terms)
     await runner.retirement.round()
@@ -230,7 +234,7 @@ async def test_expiry_warning_is_audited_once_across_leaders(
     assert another.details == ["db/1 expired", "db/1 expiring"]
 
 
-async def test_overdue_retirement_is_scheduled_immediately(
+async def test_overdue_retirement_of_a_secret_version_is_scheduled_immediately(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
     await lab.create_secret("db")
@@ -263,7 +267,9 @@ async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: Retir
     assert runner.details == ["db/1 retired"]
 
 
-async def test_status_changes_do_not_trigger_retirement(lab: ControlLab, runner: RetirementRunner):
+async def test_status_changes_do_not_wake_the_job_that_retires_secret_versions(
+    lab: ControlLab, runner: RetirementRunner
+):
     await lab.create_secret("db")
     await runner.retirement.round()
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))

@@ -19,7 +19,7 @@ async def lab(stores: StoreFixture) -> DispatchLab:
 
 
 async def deliver(lab: DispatchLab, node_id: NodeId, *, ack: bool = True) -> None:
-    """Record receipts for a node's assigned secrets. If `ack`, also acknowledge the files."""
+    """Record the delivery of a node's assigned secrets. If `ack`, also acknowledge them."""
     assigned = assignments_of(lab.view, node_id)
     await lab.receipts.ensure(node_id, assigned.values())
     if ack:

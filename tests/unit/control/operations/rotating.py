@@ -16,7 +16,7 @@ OVERLAP = VersionTerms(overlap_s=600.0)
 
 
 class FakeRotations:
-    """A stand-in for `Scheduled` that rotates a secret immediately, once per request id."""
+    """A fake rotation scheduler that rotates a secret immediately, once per request id."""
 
     def __init__(self, lab: DispatchLab) -> None:
         self._lab = lab

@@ -1,4 +1,4 @@
-"""Helpers that set up teams, reserve nodes and confine secrets."""
+"""Helpers that set up teams, reserve nodes for labels, and limit secrets to certain nodes."""
 
 from typing import Any
 
@@ -29,7 +29,9 @@ async def confine(lab, secret, *add, remove=(), by=ADMIN, confirmed=True):
 
 
 class TeamLab:
-    """A cluster with the team `blues`, its member `ann`, and a blue, a red and a shared secret."""
+    """A cluster with the team `blues`, its member `ann`, and three secrets: the team's own, another
+    team's, and a shared one.
+    """
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab

@@ -17,7 +17,7 @@ YEAR = timedelta(days=365)
 
 
 async def renew_at(lab: ControlLab, when: datetime) -> bool:
-    """Run the renewal at the time `when`, and return whether it renewed an authority."""
+    """Run the renewal of intermediate CAs at the time `when`; return whether any was renewed."""
     lab.clock.jump(when)
     before = trust_bundle(lab.view)
     await renew_authorities(lab.store, LOCAL_ROOT, lab.clock, lab.entropy)
@@ -30,7 +30,9 @@ def get_root_start(lab: ControlLab) -> datetime:
     return dict(authority_ends(lab.view))["root"] - ROOT_LIFE
 
 
-async def test_intermediates_are_renewed_from_their_last_year_until_root_expires(lab: ControlLab):
+async def test_intermediate_cas_are_renewed_in_their_last_year_until_the_root_ca_expires(
+    lab: ControlLab,
+):
     start = get_root_start(lab)
     assert not await renew_at(lab, start + 8.9 * YEAR)
     assert await renew_at(lab, start + 9.1 * YEAR)

@@ -70,7 +70,7 @@ async def test_content_is_read_back_as_it_was_stored(lab: ControlLab) -> None:
     assert [row["name"] for row in lab.configs.list(AUDITOR).entries] == ["plain"]
 
 
-async def test_lists_and_inspections_hold_no_content(lab: ControlLab) -> None:
+async def test_config_list_and_inspect_omit_the_configs_content(lab: ControlLab) -> None:
     await create_config(lab, "plain", CANARY)
     shown = (lab.configs.list(ADMIN).entries, lab.configs.inspect(ADMIN, "plain"))
     assert b"data" not in msgspec.json.encode(shown)
@@ -94,7 +94,7 @@ async def test_configs_have_the_same_size_and_name_limits_as_secrets(lab: Contro
         await create_config(lab, "../etc")
 
 
-async def test_label_change_raises_config_index_and_keeps_content(lab: ControlLab) -> None:
+async def test_label_change_increases_a_configs_index_and_keeps_its_content(lab: ControlLab):
     await create_config(lab, "plain", team="red")
     before = lab.configs.inspect(ADMIN, "plain")
     await lab.configs.set_labels(
@@ -244,7 +244,7 @@ async def test_config_in_use_cannot_be_removed(lab: ControlLab) -> None:
 async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Two managers decide at the same time, and neither has seen the other's write."""
+    """The two requests may reach different managers, neither of which sees the other's write."""
     for number in range(5):
         name = f"plain{number}"
         await create_config(lab, name)
@@ -274,7 +274,7 @@ async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
         (ReferenceDraft(source="plain", config=True, mode="0666"), "mode"),
     ],
 )
-async def test_bad_references_are_refused_with_the_reason(
+async def test_invalid_config_references_are_refused_with_the_reason(
     lab: ControlLab, reference: ReferenceDraft, wrong: str
 ) -> None:
     await lab.create_secret("db")
@@ -342,7 +342,9 @@ def build_reference(name: str, **fields: object) -> ReferenceDraft:
 
 @pytest.mark.threat("T-81")
 async def test_service_must_attach_every_secret_that_its_template_inserts(lab: ControlLab) -> None:
-    """A template may name a secret by its target or by its name. Updates are checked too."""
+    """This is checked when a service is created or updated. A template may refer to a secret by the
+    secret's name or by its file name.
+    """
     await create_template(lab, b'{{ secret "pw" }} {{ secret "api" | json }} {{ secret "pw" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
     assert shown["template"] is True
@@ -360,8 +362,10 @@ async def test_service_must_attach_every_secret_that_its_template_inserts(lab: C
         )
 
 
-async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None:
-    """The usual advice, to add a secret of that name, would be refused too."""
+async def test_template_cannot_insert_a_services_tls_certificate_files(lab: ControlLab) -> None:
+    """The error must not advise attaching a secret named `tls.key`, because a service with a
+    certificate cannot have one.
+    """
     await create_template(lab, b'{{ secret "tls.key" }}')
     references = (build_reference("app.conf", config=True),)
     with pytest.raises(InvalidReference, match=r"the path /run/secrets/tls\.key"):
@@ -370,7 +374,9 @@ async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None
         await lab.create_service("web", references=references)
 
 
-async def test_config_does_not_satisfy_a_templates_secret_of_the_same_name(lab: ControlLab) -> None:
+async def test_secret_placeholder_in_a_template_is_not_filled_by_a_config_of_the_same_name(
+    lab: ControlLab,
+):
     await create_template(lab, b'{{ secret "plain" }}')
     await create_config(lab, "plain")
     references = (PLAIN, build_reference("app.conf", config=True))

@@ -1,4 +1,4 @@
-"""Templates with formats that release 0.2.0 lacks are stored only in store format 3."""
+"""Templates that use filters unknown to release 0.2.0 need store format 3."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -21,7 +21,7 @@ async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
 
 
 @pytest.mark.parametrize("word", [b"toml", b"postgresql-password | url"])
-async def test_new_template_filter_is_refused_until_the_upgrade_is_finished(
+async def test_new_template_filter_is_refused_until_a_cluster_upgrade_is_finished(
     lab: ControlLab, word: bytes
 ) -> None:
     await create_template(lab, b'a = {{ secret "pw" | json }}', "released")

@@ -21,7 +21,9 @@ async def attach_and_detach(lab, service, labels=RED, *, config=False):
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-async def test_rollback_only_secret_or_config_is_removed_with_drop_rollback(lab, kind):
+async def test_drop_rollback_flag_allows_removing_a_secret_or_config_kept_only_for_rollback(
+    lab, kind
+):
     await lab.create_secret("db", **RED)
     await lab.configs.create(lab.context(), "db", RED, SecretBytes(b"text"))
     await attach_and_detach(lab, "web", config=kind == "config")
@@ -39,7 +41,7 @@ async def test_rollback_only_secret_or_config_is_removed_with_drop_rollback(lab,
     ]
 
 
-async def test_drop_rollback_is_refused_while_another_service_uses_the_secret(lab):
+async def test_drop_rollback_flag_is_refused_while_another_service_uses_the_secret(lab):
     await lab.create_secret("db")
     await attach_and_detach(lab, "web")
     await lab.create_service("api", "db")
@@ -50,7 +52,7 @@ async def test_drop_rollback_is_refused_while_another_service_uses_the_secret(la
     assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
 
 
-async def test_drop_rollback_is_refused_during_an_unfinished_update(fleet):
+async def test_drop_rollback_flag_is_refused_during_an_unfinished_service_update(fleet):
     lab = fleet.lab
     await fleet.set_up()
     await lab.services.update(
@@ -62,7 +64,7 @@ async def test_drop_rollback_is_refused_during_an_unfinished_update(fleet):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
 
 
-async def test_drop_rollback_is_refused_above_the_limit_of_services(lab):
+async def test_drop_rollback_flag_is_refused_if_it_affects_too_many_services(lab):
     await lab.create_secret("db")
     for number in range(references.MAX_DROPPED_ROLLBACKS + 1):
         await attach_and_detach(lab, f"web-{number}")
@@ -73,7 +75,7 @@ async def test_drop_rollback_is_refused_above_the_limit_of_services(lab):
 
 
 @pytest.mark.threat("T-188")
-async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
+async def test_drop_rollback_flag_neither_changes_nor_reveals_another_teams_service(lab):
     await lab.create_secret("db", **RED)
     await attach_and_detach(lab, "blues", {"team": "blue"})
     shown = lab.secrets.inspect(DEPLOYER, "db")
@@ -88,7 +90,9 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
 
 
 @pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
-async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
+async def test_without_the_permission_check_another_teams_service_loses_its_rollback_spec(
+    lab, monkeypatch
+):
     await lab.create_secret("db", **RED)
     await attach_and_detach(lab, "blues", {"team": "blue"})
     with pytest.raises(PermissionDenied):

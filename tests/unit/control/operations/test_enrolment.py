@@ -1,4 +1,4 @@
-"""Tests how nodes and operators enrol, renew certificates, and return after these expire."""
+"""Tests how nodes and operators get their first certificates and renew them, even if expired."""
 
 from datetime import datetime, timedelta
 
@@ -193,8 +193,10 @@ async def test_only_the_two_newest_node_certificates_stay_valid_after_renewal(la
         lab.principal(Kind.NODE, node_id, first)
 
 
-async def test_renewal_repeated_under_one_key_keeps_the_certificate_in_use(lab: ControlLab):
-    """If the replies are lost, the agent still authenticates with its old certificate."""
+async def test_repeating_a_renewal_with_the_same_key_leaves_the_current_certificate_valid(
+    lab: ControlLab,
+):
+    """An agent that never receives the renewal responses still needs its old certificate."""
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
@@ -207,7 +209,9 @@ async def test_renewal_repeated_under_one_key_keeps_the_certificate_in_use(lab: 
 
 
 async def test_delayed_duplicate_renewal_keeps_the_delivered_certificate_valid(lab: ControlLab):
-    """The agent gave up on one manager, and got its certificate from the next."""
+    """An agent may time out on one manager and renew through another. If the first request is
+    processed late, it must not invalidate the certificate that the agent received.
+    """
 
     async def renew(request):
         return read_serial((await lab.enrolment.renew_node(node_id, request)).chain)
@@ -228,7 +232,7 @@ async def test_delayed_duplicate_renewal_keeps_the_delivered_certificate_valid(l
             lab.principal(Kind.NODE, node_id, serial)
 
 
-async def test_operator_whose_renewals_were_lost_keeps_their_certificate(lab: ControlLab) -> None:
+async def test_operators_certificate_stays_valid_if_renewal_responses_are_lost(lab: ControlLab):
     async def renew(serial):
         principal = lab.principal(Kind.OPERATOR, "eve", serial)
         reply = await lab.operators.renew(
@@ -281,7 +285,7 @@ class OfflineNode:
         )
 
 
-async def test_node_with_expired_certificate_can_return_within_the_grace_period(lab: ControlLab):
+async def test_node_can_renew_an_expired_certificate_within_the_grace_period(lab: ControlLab):
     away = OfflineNode(lab)
     await away.join()
     lab.clock.advance(timedelta(days=1 + 6))
@@ -293,10 +297,12 @@ async def test_node_with_expired_certificate_can_return_within_the_grace_period(
 
 @pytest.mark.threat("T-28")
 @pytest.mark.parametrize("is_recorded", [False, True])
-async def test_cluster_outage_extends_grace_period_only_if_it_covers_the_expiry(
+async def test_cluster_outage_extends_renewal_grace_period_only_if_certificate_expired_in_it(
     lab: ControlLab, is_recorded: bool
 ) -> None:
-    """An outage is not recorded yet if the manager's clock is corrected after its start."""
+    """This must hold even before the manager has recorded the outage, as when its clock is
+    corrected only after it has started.
+    """
     away = OfflineNode(lab)
     await away.join()
     await lab.run_rounds(lab.duty())
@@ -311,7 +317,9 @@ async def test_cluster_outage_extends_grace_period_only_if_it_covers_the_expiry(
 
 
 @pytest.mark.threat("T-28")
-async def test_returning_node_needs_its_old_key_and_a_known_serial(lab: ControlLab) -> None:
+async def test_renewing_an_expired_node_certificate_needs_its_key_and_a_known_serial(
+    lab: ControlLab,
+):
     away = OfflineNode(lab)
     await away.join()
     request = csr.make_csr(csr.new_key())
@@ -327,10 +335,10 @@ async def test_returning_node_needs_its_old_key_and_a_known_serial(lab: ControlL
 
 
 @pytest.mark.control("T-28", without="cluster/pki/csr.py::verify_return_request")
-async def test_without_the_signature_check_an_old_certificate_suffices_to_return(
+async def test_without_the_signature_check_an_expired_certificate_is_renewed_without_its_key(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Certificates are public, so a returning node must prove that it has the old key."""
+    """Certificates are public, so a node must prove that it has the matching private key."""
     away = OfflineNode(lab)
     await away.join()
     request = csr.make_csr(csr.new_key())
@@ -348,7 +356,7 @@ async def test_without_the_signature_check_an_old_certificate_suffices_to_return
 
 
 @pytest.mark.threat("T-28")
-async def test_return_by_a_forged_certificate_is_refused(lab: ControlLab) -> None:
+async def test_offline_node_cannot_rejoin_with_a_forged_certificate(lab: ControlLab) -> None:
     """An attacker with the old key can self-sign a copy of the certificate with a later expiry."""
     away = OfflineNode(lab)
     await away.join()
@@ -474,7 +482,9 @@ async def test_certificate_of_another_cluster_is_refused(lab: ControlLab) -> Non
 
 
 @pytest.mark.parametrize("change", ["another token", "an hour", "a removal", "a renewal"])
-async def test_cached_join_reply_is_refused_after_an_hour_or_any_change(lab, change):
+async def test_repeated_join_is_refused_after_an_hour_or_if_the_token_or_node_has_changed(
+    lab, change
+):
     token, request = await lab.create_token(ttl_s=86_400), csr.make_csr(csr.new_key())
     reply = await lab.enrolment.join_node(token, request, "n1", HERE)
     if change == "another token":
@@ -499,7 +509,7 @@ async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
 
 
 @pytest.mark.parametrize("drained", [False, True])
-async def test_node_joined_as_drained_names_the_token_creator_as_cause(lab, drained):
+async def test_node_that_joins_drained_is_recorded_as_drained_by_its_tokens_creator(lab, drained):
     token = await lab.create_token(drained=drained)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node = lab.view.nodes[reply["node_id"]].record
@@ -514,7 +524,7 @@ async def test_unknown_node_and_replaced_certificate_are_not_renewed(lab):
         await lab.enrolment.renew_node(await lab.join("n1"), request, ["abc"])
 
 
-async def test_node_must_renew_during_ca_rotation_until_it_uses_new_certificate(lab):
+async def test_ca_rotation_keeps_asking_a_node_to_renew_until_it_uses_a_new_certificate(lab):
     node_id, step_of = await lab.join("n1"), lab.enrolment.step_to_renew_in
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "control")
     assert step_of(node_id)

@@ -1,4 +1,4 @@
-"""After a restore, an admin admits each node with the certificate that the node presents."""
+"""After a backup is restored, an admin must approve ("admit") each node and its certificate."""
 
 import asyncio
 from base64 import b64decode
@@ -63,7 +63,7 @@ async def node(lab):
     return Node(lab, key, reply)
 
 
-async def test_node_is_admitted_once_and_only_after_it_has_contacted_a_manager(node):
+async def test_after_a_restore_a_node_can_be_readmitted_only_once_it_has_contacted_a_manager(node):
     await node.request_return()  # before the restore, so it does not count
     await node.restore()
     with pytest.raises(Conflict, match="has not called"):
@@ -75,7 +75,9 @@ async def test_node_is_admitted_once_and_only_after_it_has_contacted_a_manager(n
         await node.admit()
 
 
-async def test_node_is_not_admitted_if_several_certificates_claim_its_identity(node):
+async def test_node_is_not_readmitted_after_restore_if_several_certificates_claim_its_identity(
+    node,
+):
     credentials = []
     for _ in range(3):
         await node.renew()
@@ -88,7 +90,9 @@ async def test_node_is_not_admitted_if_several_certificates_claim_its_identity(n
         await node.admit()
 
 
-async def test_certificate_past_its_grace_period_is_not_admitted(lab, node):
+async def test_node_is_not_readmitted_after_restore_if_its_certificate_expired_too_long_ago(
+    lab, node
+):
     await node.restore()
     await node.assert_return_is_refused()
     lab.clock.advance(timedelta(days=60))
@@ -96,7 +100,7 @@ async def test_certificate_past_its_grace_period_is_not_admitted(lab, node):
         await node.admit()
 
 
-async def test_certificate_of_a_replaced_authority_is_not_admitted(lab, node):
+async def test_node_is_not_readmitted_after_restore_with_a_certificate_of_a_replaced_ca(lab, node):
     await node.restore(not_after=0.0)
     await node.assert_return_is_refused()
     former = FormerAuthorities(
@@ -110,7 +114,9 @@ async def test_certificate_of_a_replaced_authority_is_not_admitted(lab, node):
         await node.admit()
 
 
-async def test_admission_waits_long_enough_for_an_impostor_to_show_up(lab, node):
+async def test_readmitting_a_node_after_a_restore_is_delayed_so_that_an_impostor_is_detected(
+    lab, node
+):
     assert not await node.is_waited_for()
     await node.restore()
     assert await node.is_waited_for()
@@ -122,7 +128,7 @@ async def test_admission_waits_long_enough_for_an_impostor_to_show_up(lab, node)
         await lab.enrolment.wait_for_call(AUDITOR, "n1", 0)
 
 
-async def test_node_waits_for_admission_if_the_store_lost_its_renewal(lab, node):
+async def test_node_needs_admin_approval_if_the_store_lost_its_certificate_renewal(lab, node):
     before = node.record
     lab.clock.advance(3_600)
     await node.renew()
@@ -132,13 +138,13 @@ async def test_node_waits_for_admission_if_the_store_lost_its_renewal(lab, node)
     assert node.record.waits
 
 
-async def test_node_whose_join_the_store_has_lost_is_refused(lab, node):
+async def test_node_is_refused_if_the_store_lost_the_record_that_it_joined(lab, node):
     await lab.store.commit(Write((Remove(lab.view.nodes[node.id]),)))
     with pytest.raises(PermissionDenied):
         await node.request_return()
 
 
-async def test_old_certificate_stays_valid_while_return_responses_are_lost(node):
+async def test_rejoining_nodes_old_certificate_stays_usable_while_renewal_responses_are_lost(node):
     await node.request_return()
     lost = node.record.serials[0]
     await node.request_return()
@@ -146,7 +152,9 @@ async def test_old_certificate_stays_valid_while_return_responses_are_lost(node)
     await node.request_return()
 
 
-async def test_returns_with_the_same_key_do_not_grow_the_record(node):
+async def test_repeatedly_renewing_an_expired_certificate_with_one_key_does_not_grow_node_record(
+    node,
+):
     for _ in range(8):
         await node.request_return(next_key=node.key)
     assert len(node.record.serials) == enrolment.MAX_REPEATED_CERTIFICATES + 2

@@ -83,7 +83,7 @@ def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
 @both_formats
 @pytest.mark.threat("T-111")
 @pytest.mark.parametrize("value", [STOLEN, STOLEN + b"\n", STOLEN + b"\r\n"])
-async def test_rotating_to_the_exposed_value_keeps_the_exposure_warning(
+async def test_rotating_to_a_compromised_value_keeps_the_warning_that_it_is_compromised(
     lab: DispatchLab, value: bytes
 ) -> None:
     await evict(lab)
@@ -99,7 +99,7 @@ async def test_rotating_to_the_exposed_value_keeps_the_exposure_warning(
 
 @both_formats
 @pytest.mark.parametrize("value", [b"Stolen", STOLEN + b" ", b"\n" + STOLEN])
-async def test_rotating_to_a_different_value_clears_the_exposure_warning(
+async def test_rotating_to_a_different_value_clears_the_warning_about_a_compromised_secret(
     lab: DispatchLab, value: bytes
 ) -> None:
     await evict(lab)
@@ -110,7 +110,7 @@ async def test_rotating_to_a_different_value_clears_the_exposure_warning(
     assert get_live_exposure(lab) == (0, [])
 
 
-async def test_exposed_value_is_recognised_after_prune_and_record_key_rotation(
+async def test_compromised_value_is_recognised_after_pruning_and_rotating_the_encryption_key(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     await evict(lab)
@@ -123,7 +123,9 @@ async def test_exposed_value_is_recognised_after_prune_and_record_key_rotation(
 
 
 @format_2
-async def test_value_exposed_before_the_upgrade_is_recognised_after_a_prune(lab: DispatchLab):
+async def test_value_compromised_before_a_cluster_upgrade_is_recognised_after_pruning(
+    lab: DispatchLab,
+):
     await evict(lab)
     await rotate(lab, b"fresh")
     assert not lab.view.exposed_values.values()
@@ -133,8 +135,12 @@ async def test_value_exposed_before_the_upgrade_is_recognised_after_a_prune(lab:
 
 
 @both_formats
-async def test_undelivered_version_with_the_exposed_value_is_marked_too(lab: DispatchLab) -> None:
-    """`node exposure` counts that version even before it is marked, and a rollback to it warns."""
+async def test_undelivered_version_counts_as_compromised_if_it_has_a_compromised_value(
+    lab: DispatchLab,
+):
+    """A thief knows the value, whichever version carries it. So `node exposure` counts such a
+    version, and a rollback to it gives a warning.
+    """
     await rotate(lab, STOLEN + b"\n")
     await prune(lab, keep=5)
     await evict(lab, rotate=False)
@@ -147,8 +153,10 @@ async def test_undelivered_version_with_the_exposed_value_is_marked_too(lab: Dis
     assert get_exposure_warning(lab) == MARK
 
 
-async def test_recreated_secret_with_the_exposed_value_is_marked(lab: DispatchLab):
-    """Docker's clients rotate a secret by creating a new one."""
+async def test_new_secret_that_reuses_a_compromised_value_is_flagged_as_compromised(
+    lab: DispatchLab,
+):
+    """Docker clients rotate a secret by creating a new one, so new secrets are checked too."""
     await evict(lab)
     await lab.services.remove(lab.context(), "red")
     await lab.run_rounds(lab.duty())
@@ -163,7 +171,7 @@ async def test_recreated_secret_with_the_exposed_value_is_marked(lab: DispatchLa
 @pytest.mark.control(
     "T-111", without="cluster/control/operations/exposed_values.py::_may_set_value"
 )
-async def test_another_team_cannot_use_exposure_warnings_to_guess_a_value(
+async def test_another_team_cannot_use_compromised_value_warnings_to_guess_a_secret(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await evict(lab)
@@ -177,7 +185,9 @@ async def test_another_team_cannot_use_exposure_warnings_to_guess_a_value(
 
 
 @pytest.mark.threat("T-111")
-async def test_deployer_gets_exposure_warnings_only_from_own_secrets_without_hook(lab: DispatchLab):
+async def test_deployer_is_warned_of_reusing_a_leaked_value_only_of_own_secrets_without_a_hook(
+    lab: DispatchLab,
+):
     await evict(lab)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
     assert (await create_secret(lab, "copy", STOLEN, DEPLOYER))["exposed_by"] == NODE
@@ -188,7 +198,7 @@ async def test_deployer_gets_exposure_warnings_only_from_own_secrets_without_hoo
     assert "exposed_by" not in await create_secret(lab, "guess", STOLEN, DEPLOYER)
 
 
-async def test_eviction_records_exposed_values_across_several_transactions(
+async def test_eviction_records_compromised_values_across_several_transactions(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposed_values, "RECORDS_PER_WRITE", 2)
@@ -205,7 +215,7 @@ async def test_eviction_records_exposed_values_across_several_transactions(
     assert len(lab.view.exposed_values.values()) == 8
 
 
-async def test_damaged_digests_stop_no_rotation(lab: DispatchLab) -> None:
+async def test_damaged_digests_of_compromised_values_do_not_block_a_rotation(lab: DispatchLab):
     await evict(lab)
     lab.view.table(Kind.EXPOSED_VALUE).poison("damaged")
     assert (await rotate(lab, STOLEN))["must_rotate"] == MARK

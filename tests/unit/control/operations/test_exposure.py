@@ -28,7 +28,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 __all__ = ["lab"]  # fixtures
 
 
-async def test_secret_where_lists_versions_nodes_and_services(lab: DispatchLab) -> None:
+async def test_secret_where_command_lists_versions_nodes_and_services(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     issued_at = lab.clock.now()
     await deliver(lab, node_id, ack=False)
@@ -104,7 +104,7 @@ async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
     assert key["must_rotate"] == ""
 
 
-async def test_secret_where_is_paginated_by_node(lab: DispatchLab) -> None:
+async def test_secret_where_command_is_paginated_by_node(lab: DispatchLab) -> None:
     await deliver(lab, await lab.deploy_service("db"))
     node_id = await lab.join("node-of-web")
     await lab.create_service(
@@ -136,7 +136,7 @@ def get_matrix_rows(response: dict[str, object]) -> list[dict[str, object]]:
     return response["secrets"]
 
 
-async def test_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: DispatchLab) -> None:
+async def test_delivery_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: DispatchLab):
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     (first,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
@@ -150,7 +150,9 @@ async def test_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: Di
     assert again["issued_at"] != first["issued_at"]
 
 
-async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: DispatchLab) -> None:
+async def test_report_of_secrets_a_node_received_survives_its_eviction_and_deletion(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.evict(node_id)
@@ -185,7 +187,9 @@ async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> 
     assert len(get_receipts(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
-async def test_rotated_version_is_no_longer_in_use(lab: DispatchLab) -> None:
+async def test_version_that_an_evicted_node_had_is_not_counted_as_live_after_rotations(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.evict(node_id)
@@ -197,7 +201,9 @@ async def test_rotated_version_is_no_longer_in_use(lab: DispatchLab) -> None:
     assert response["live"] == 0
 
 
-async def test_receipts_of_a_removed_secret_are_shown_until_retention_ends(lab: DispatchLab):
+async def test_delivery_receipts_of_a_removed_secret_are_shown_until_retention_ends(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.remove_service("red")
@@ -222,7 +228,7 @@ async def test_receipts_of_a_removed_secret_are_shown_until_retention_ends(lab: 
         lab.exposure.where(AUDITOR, "db")
 
 
-async def test_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> None:
+async def test_delivery_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.evict(node_id)
@@ -233,7 +239,7 @@ async def test_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> N
 
 
 @pytest.mark.threat("T-34")
-async def test_reported_wipe_clears_held_count_but_versions_stay_exposed(lab: DispatchLab) -> None:
+async def test_versions_that_a_node_reports_as_wiped_still_count_as_exposed_to_it(lab: DispatchLab):
     node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)
@@ -243,7 +249,7 @@ async def test_reported_wipe_clears_held_count_but_versions_stay_exposed(lab: Di
     assert response["live"] == 2, "what a node reports does not make a version safe"
 
 
-async def test_secret_where_shows_down_and_evicted_nodes(lab: DispatchLab) -> None:
+async def test_secret_where_command_shows_down_and_evicted_nodes(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.set_node_state(node_id, NodeState.DOWN)
@@ -254,7 +260,9 @@ async def test_secret_where_shows_down_and_evicted_nodes(lab: DispatchLab) -> No
     assert row["node_state"] == "evicted"
 
 
-async def test_deployer_may_query_exposure_only_of_their_own_secrets(lab: DispatchLab) -> None:
+async def test_deployer_may_ask_which_nodes_received_a_secret_only_for_their_own_secrets(
+    lab: DispatchLab,
+):
     await lab.create_secret("red-key", team="red")
     await lab.create_secret("blue-key", team="blue")
     await lab.join("n1")
@@ -299,7 +307,7 @@ def build_view_with_receipts(secret: str, count: int) -> View:
     return view
 
 
-def test_receipts_are_indexed_by_secret() -> None:
+def test_delivery_receipts_are_indexed_by_secret() -> None:
     view = build_view_with_receipts("one", 40)
     assert len(view.receipts_of_secret(SecretId("one"))) == 40
     assert view.receipts_of_secret(SecretId("other")) == ()
@@ -308,7 +316,7 @@ def test_receipts_are_indexed_by_secret() -> None:
     assert held_versions(view, NodeId("n3")) == {"one": {2}}
 
 
-async def test_truncated_report_keeps_newest_receipts_and_counts_all(lab: DispatchLab) -> None:
+async def test_truncated_report_keeps_newest_delivery_receipts_and_counts_all(lab: DispatchLab):
     await lab.create_secret("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None
@@ -323,7 +331,7 @@ async def test_truncated_report_keeps_newest_receipts_and_counts_all(lab: Dispat
     assert sum(row["version"] == 2 for row in get_receipts(response)) == ROWS // 2 + 5
 
 
-async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> None:
+async def test_secret_is_not_flagged_for_rotation_while_no_node_has_been_evicted(lab: DispatchLab):
     await lab.deploy_service("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None
@@ -332,7 +340,9 @@ async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> N
 
 
 @pytest.mark.threat("T-70")
-async def test_secret_where_hides_other_teams_service_names_from_a_deployer(lab: DispatchLab):
+async def test_secret_where_command_hides_other_teams_service_names_from_a_deployer(
+    lab: DispatchLab,
+):
     await lab.create_secret("db", team="red")
     node_id = await lab.join("n1")
     for uid, name in enumerate(("red", "blue"), 20_001):

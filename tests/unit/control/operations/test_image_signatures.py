@@ -39,7 +39,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-async def test_required_teams_may_sign_different_digests_of_one_image(signing):
+async def test_teams_required_by_a_signing_policy_may_sign_different_digests_of_one_image(signing):
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
     image_id, manifest = make_digest("config"), make_digest("manifest")
@@ -60,7 +60,7 @@ async def test_signature_counts_for_the_signers_teams_at_signing_time(signing):
     assert signing.missing(OLD) == []
 
 
-async def test_sign_on_group_member_can_sign_and_is_reported_after_leaving(lab, signing):
+async def test_image_signer_from_an_sso_group_is_reported_after_leaving_the_group(lab, signing):
     await signing.add_signer("pat", groups=("builders",))
     with pytest.raises(PermissionDenied, match="you are in none"):
         await signing.sign("pat", OLD)
@@ -260,7 +260,9 @@ async def test_numbers_of_signing_keys_and_signatures_are_limited(lab, signing, 
     await signing.sign("sam", NEW)
 
 
-async def test_signing_keys_and_policies_are_refused_until_upgrade_is_finished(tmp_path, seed):
+async def test_signing_keys_and_policies_are_refused_until_a_cluster_upgrade_is_finished(
+    tmp_path, seed
+):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()

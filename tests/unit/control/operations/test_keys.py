@@ -41,7 +41,7 @@ def list_key_names(keys: UnlockKeys) -> list[object]:
     return [row["name"] for row in keys.list(ADA)["unlock_keys"]]  # type: ignore[index, union-attr]
 
 
-async def test_keys_are_added_replaced_and_removed(cluster: InitialisedCluster) -> None:
+async def test_unlock_keys_can_be_added_replaced_and_removed(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     first, second = (UnlockKey.generate(cluster.entropy) for _ in range(2))
     first_draft, second_draft = first.for_cluster(), second.for_cluster()
@@ -101,7 +101,7 @@ async def test_removed_key_is_listed_while_it_still_unlocks_a_manager(
     assert keys.verify(ADA, cluster.unlock_key.for_cluster())["opens"] == ["m3"]
 
 
-async def test_only_admins_change_keys(cluster: InitialisedCluster) -> None:
+async def test_only_admins_may_change_unlock_keys(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     half = UnlockKey.generate(cluster.entropy).for_cluster()
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.BACKUP, Role.LOCAL_ROOT):
@@ -139,7 +139,7 @@ async def test_invalid_or_excess_unlock_keys_are_refused(cluster: InitialisedClu
 async def test_unlock_key_cannot_be_added_before_the_current_key_is_recorded(
     cluster: InitialisedCluster,
 ):
-    """Otherwise the cluster would lose the only key that opens its seal files."""
+    """Otherwise the cluster would forget the only key that can unlock its managers."""
     stored = cluster.store.view.cluster.rows[CLUSTER_ID]
     empty = msgspec.structs.replace(stored.record, unlock_keys=())
     await cluster.store.commit(Write((Replace(stored, empty),)))

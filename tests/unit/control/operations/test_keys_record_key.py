@@ -1,4 +1,4 @@
-"""Rotating the record key starts one new epoch, even if the request is resent elsewhere."""
+"""A request to rotate the store's encryption key adds one key, even if it is resent elsewhere."""
 
 import asyncio
 
@@ -19,7 +19,7 @@ Manager = tuple[SealedStore, Keys]
 
 @pytest.fixture
 async def managers(stores: StoreFixture) -> list[Manager]:
-    """Two managers that share a store with enough records for several resealing batches."""
+    """Two managers that share a store so large that re-encrypting it takes several batches."""
     first = await stores.open("m1")
     await ControlLab(stores, first).initialise()
     await first.commit(
@@ -35,7 +35,7 @@ def build_context(stores: StoreFixture) -> RequestContext:
     return RequestContext(ADMIN, stores.entropy.id(), "digest")
 
 
-async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
+async def test_resent_key_rotation_request_waits_for_the_original_rotation_on_any_manager(
     stores: StoreFixture, managers: list[Manager]
 ) -> None:
     context = build_context(stores)
@@ -50,7 +50,7 @@ async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
     assert (await managers[1][1].rotate(build_context(stores)))["epoch"] == 3
 
 
-async def test_another_manager_continues_resealing_in_batches(
+async def test_another_manager_continues_reencrypting_records_in_batches(
     stores: StoreFixture, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keys, "RESEAL_S", 0.0)

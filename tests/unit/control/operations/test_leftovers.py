@@ -1,4 +1,6 @@
-"""Operators and tokens that a removed admin created are listed until removed or accepted."""
+"""Operators and tokens created by a removed admin are listed until someone removes or approves
+them.
+"""
 
 from datetime import timedelta
 
@@ -40,7 +42,9 @@ def list_leftovers(lab, principal=ADMIN):
 
 @pytest.mark.threat("T-137")
 @pytest.mark.control("T-137", without="cluster/control/rules/rights/leftovers.py::find_leftovers")
-async def test_removing_listed_leftovers_also_removes_indirectly_created_admins(lab, monkeypatch):
+async def test_removing_accounts_that_a_removed_admin_created_includes_indirectly_created_admins(
+    lab, monkeypatch
+):
     async def identity_outlives(leaver):
         between = await add_admin(lab, f"{leaver}-1", await add_admin(lab, leaver))
         await add_admin(lab, f"{leaver}-2", between)
@@ -54,7 +58,7 @@ async def test_removing_listed_leftovers_also_removes_indirectly_created_admins(
 
 
 @pytest.mark.threat("T-137")
-async def test_operator_is_listed_as_leftover_of_a_removed_admin_who_reenrolled_them(lab):
+async def test_operator_reenrolled_by_a_since_removed_admin_is_listed_for_review(lab):
     await add_admin(lab, "carol")
     bob, dave = await add_admin(lab, "bob"), await add_admin(lab, "dave")
     for admin in (bob, bob, dave):
@@ -72,7 +76,7 @@ async def test_operator_is_listed_as_leftover_of_a_removed_admin_who_reenrolled_
     assert list_leftovers(lab) == {}
 
 
-async def test_admin_created_by_a_removed_admin_is_advised_to_accept_own_account(lab):
+async def test_admin_created_by_a_removed_admin_is_advised_to_approve_their_own_account(lab):
     carol = await add_admin(lab, "carol", await add_admin(lab, "bob"))
     await add_admin(lab, "dave", carol)
     await lab.operators.remove(lab.context(carol), "bob")
@@ -89,14 +93,16 @@ async def test_admin_created_by_a_removed_admin_is_advised_to_accept_own_account
     assert list_leftovers(lab) == {}
 
 
-async def test_new_admin_with_a_removed_admins_name_does_not_change_the_leftovers(lab):
+async def test_reusing_a_removed_admins_name_does_not_change_the_list_of_what_they_created(lab):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
     assert set(list_leftovers(lab)) == {"operator/old"}
 
 
-async def test_leftovers_of_two_admins_with_one_name_stay_apart_across_restores(lab):
+async def test_what_two_removed_admins_of_one_name_created_is_listed_separately_across_restores(
+    lab,
+):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
@@ -128,7 +134,9 @@ async def test_creator_of_an_operator_from_an_older_release_is_found_in_the_audi
     assert set(list_leftovers(lab)) == {"operator/first", "operator/second"}
 
 
-async def test_format_2_store_lists_leftovers_and_operators_of_unknown_origin(tmp_path, seed):
+async def test_store_format_2_lists_what_removed_admins_created_and_operators_of_unknown_origin(
+    tmp_path, seed
+):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -149,7 +157,7 @@ async def test_format_2_store_lists_leftovers_and_operators_of_unknown_origin(tm
             )
 
 
-async def test_leftover_trust_token_is_listed_with_its_node(lab):
+async def test_trust_token_created_by_a_removed_admin_is_listed_with_its_node(lab):
     await lab.write(build_node_record("n1"))
     await lab.tokens.create(
         lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)

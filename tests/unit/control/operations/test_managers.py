@@ -27,7 +27,9 @@ ADDRESSES = ManagerAddresses("127.0.0.2:7443", "m2.example:7444", "127.0.0.2:238
 
 
 class JoiningManager:
-    """A manager that requests to join, and records each public key that keys were sealed to."""
+    """A manager that asks to join, and records each public key for which the cluster's keys were
+    encrypted.
+    """
 
     def __init__(self, lab: ControlLab, token: JoinToken) -> None:
         self.lab = lab
@@ -75,7 +77,7 @@ async def test_joined_manager_is_pending_until_it_caught_up(
 
 
 @pytest.mark.threat("T-23")
-async def test_repeated_join_gets_the_same_reply_while_pending(
+async def test_pending_manager_that_repeats_its_join_gets_the_same_reply(
     lab: ControlLab, joiner: JoiningManager
 ) -> None:
     first = await joiner.join()
@@ -84,7 +86,9 @@ async def test_repeated_join_gets_the_same_reply_while_pending(
 
 
 @pytest.mark.threat("T-23")
-async def test_active_manager_never_gets_the_keys_again(lab: ControlLab, joiner: JoiningManager):
+async def test_manager_cannot_fetch_the_cluster_keys_again_once_it_is_active(
+    lab: ControlLab, joiner: JoiningManager
+):
     reply = await joiner.join()
     await lab.managers.activate(joiner.principal(reply), ManagerId(str(reply["manager_id"])))
     with pytest.raises(TokenRefused):
@@ -131,7 +135,9 @@ async def test_manager_certificate_names_its_recorded_addresses(
 async def test_join_from_another_managers_address_is_refused_until_its_removal(
     lab: ControlLab, joiner: JoiningManager
 ) -> None:
-    """The old manager is still an engine member. The refused join does not use up the token."""
+    """Until it is removed, the old manager is still the etcd member at that address. The refused
+    join does not use up its token.
+    """
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))
     await lab.managers.activate(joiner.principal(reply), manager_id)

@@ -1,4 +1,4 @@
-"""Tests the replacement of the root CA, which nodes accept from a control key they trust."""
+"""Tests replacing the root CA. Nodes accept a new root only from a CA that they already trust."""
 
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -63,7 +63,7 @@ async def rotation(lab):
 
 
 @pytest.mark.threat("T-212")
-async def test_old_ca_keys_are_refused_after_each_of_two_root_rotations(rotation):
+async def test_old_ca_keys_are_refused_after_each_of_two_root_ca_rotations(rotation):
     lab = rotation.lab
     for _ in range(2):
         old_keys = [stored.record.private_key for stored in lab.view.authorities.values()]
@@ -81,7 +81,9 @@ async def test_old_ca_keys_are_refused_after_each_of_two_root_rotations(rotation
 
 
 @pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
-async def test_without_a_new_root_key_new_join_tokens_trust_the_old_root(rotation, monkeypatch):
+async def test_new_join_tokens_trust_the_old_root_ca_if_its_key_is_not_replaced(
+    rotation, monkeypatch
+):
     async def does_new_token_name_old_root():
         old_digest = trust_bundle(rotation.lab.view).root_digest()
         await rotation.start()
@@ -95,7 +97,7 @@ async def test_without_a_new_root_key_new_join_tokens_trust_the_old_root(rotatio
 
 
 @pytest.mark.threat("T-212")
-async def test_a_node_takes_another_root_only_from_a_control_key_that_it_trusts(rotation):
+async def test_node_accepts_a_new_root_ca_only_from_an_intermediate_ca_that_it_trusts(rotation):
     ports = rotation.lab.clock, rotation.lab.entropy
     root = ca.new_root(TRUST_DOMAIN, *ports)
     foreign = ca.new_intermediate(root, "control", TRUST_DOMAIN, *ports)
@@ -126,7 +128,9 @@ def verify_with_openssl(der, root_file):
     subprocess.run(command, input=encode_pem([der]), check=True, capture_output=True)
 
 
-async def test_repeated_root_rotation_starts_nothing_while_intermediates_rotate(rotation):
+async def test_repeated_request_starts_no_second_root_ca_rotation_while_intermediates_rotate(
+    rotation,
+):
     first = await rotation.start()
     for _ in range(7):
         again = await rotation.start()
@@ -140,7 +144,7 @@ async def test_repeated_root_rotation_starts_nothing_while_intermediates_rotate(
 
 
 @pytest.mark.parametrize("role", ["control", "workload"])
-async def test_root_rotation_is_refused_during_a_separate_intermediate_rotation(rotation, role):
+async def test_root_ca_rotation_is_refused_during_a_separate_intermediate_rotation(rotation, role):
     await rotation.start()
     await rotation.finish()
     await rotation.start(role)
@@ -148,7 +152,7 @@ async def test_root_rotation_is_refused_during_a_separate_intermediate_rotation(
         await rotation.start()
 
 
-async def test_root_rotation_is_refused_while_any_agent_may_be_too_old(rotation):
+async def test_root_ca_rotation_is_refused_while_any_agent_may_be_too_old(rotation):
     lab = rotation.lab
     old = await lab.join("old")
     await lab.set_node_state(old, NodeState.DOWN, agent_version="0.6.0")
@@ -160,7 +164,7 @@ async def test_root_rotation_is_refused_while_any_agent_may_be_too_old(rotation)
     assert (await rotation.start())["started"]
 
 
-async def test_root_rotation_deletes_unused_join_tokens(rotation):
+async def test_root_ca_rotation_deletes_unused_join_tokens(rotation):
     lab = rotation.lab
     used = list(lab.view.join_tokens.values())
     tokens = [await lab.create_token() for _ in range(new_root.MAX_TOKENS + 1)]
@@ -171,7 +175,9 @@ async def test_root_rotation_deletes_unused_join_tokens(rotation):
     assert list(lab.view.join_tokens.values()) == used
 
 
-async def test_workload_rotation_keeps_its_pause_after_control_rotation_finishes(rotation):
+async def test_workload_ca_rotation_still_pauses_between_steps_after_control_ca_rotation_ends(
+    rotation,
+):
     lab = rotation.lab
     service = await lab.create_service("red", certificate=True, is_global=True)
     await lab.run_placement(lab.duty())

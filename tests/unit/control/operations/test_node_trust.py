@@ -65,7 +65,7 @@ async def test_trust_token_needs_an_admin_and_lasts_at_most_24_hours(lab: Contro
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_from_local_root_replaces_only_the_named_node(lab) -> None:
+async def test_trust_token_created_by_the_root_user_rekeys_only_the_node_it_was_made_for(lab):
     node_id, _ = await lab.join("n1"), await lab.join("n2")
     (old,), draft = get_node_serials(lab, node_id), TrustTokenDraft(ttl_s=60.0)
     created = await build_node_trust(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
@@ -137,7 +137,9 @@ async def test_evicted_node_gets_no_certificate(lab: ControlLab, monkeypatch: py
 
 
 @pytest.mark.threat("T-132")
-async def test_session_of_the_old_key_cannot_renew(lab: ControlLab) -> None:
+async def test_session_opened_with_a_nodes_replaced_key_cannot_renew_its_certificate(
+    lab: ControlLab,
+):
     node_id = await lab.join("n1")
     old = get_node_serials(lab, node_id)
     await spend_trust_token(lab, await create_trust_token(lab, "n1"), node_id)

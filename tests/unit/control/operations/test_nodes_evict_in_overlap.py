@@ -1,4 +1,6 @@
-"""Tests `node evict --rotate` for secrets that have a hook and an overlap."""
+"""Tests `node evict --rotate` for secrets with a rotation hook, whose old password normally stays
+valid for a while.
+"""
 
 from collections.abc import AsyncIterator
 from operator import itemgetter
@@ -35,7 +37,7 @@ both_formats = pytest.mark.parametrize("rotating", [FORMAT_2, FORMAT_3], indirec
 async def rotating(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[RotationLab]:
-    """A secret with a hook and a one-hour overlap, whose version 1 was delivered to `n1`."""
+    """A secret with a rotation hook and a one-hour overlap. Node `n1` has its version 1."""
     async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
         lab = DispatchLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -47,7 +49,7 @@ async def rotating(
 
 
 async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> dict[str, Any]:
-    """Evict `n1`, run the duties, and return the secret's row of the exposure report."""
+    """Evict `n1`, run the background jobs, and return what the eviction reports for the secret."""
     lab = rotating.control
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
     await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
@@ -63,7 +65,7 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
 @both_formats
 @pytest.mark.parametrize("moves", [0, 2, 3, 6])
 async def test_eviction_revokes_every_password_that_the_node_had(rotating: RotationLab, moves: int):
-    """The eviction arrives at several steps of a running rotation, and no time passes."""
+    """Revocation must be immediate, even if the node is evicted in the middle of a rotation."""
     await rotating.start()
     await rotating.carry_out(moves)
     await deliver(rotating.control, rotating.node_id)
@@ -74,7 +76,9 @@ async def test_eviction_revokes_every_password_that_the_node_had(rotating: Rotat
 
 
 @both_formats
-async def test_eviction_reports_rotating_while_the_revocation_fails(rotating: RotationLab) -> None:
+async def test_eviction_reports_a_secret_as_still_rotating_while_its_revocation_fails(
+    rotating: RotationLab,
+):
     rotating.party.refuses.add(HookAction.RETIRE)
     row = await evict(rotating)
     assert row["outcome"] == "rotating"
@@ -82,20 +86,26 @@ async def test_eviction_reports_rotating_while_the_revocation_fails(rotating: Ro
     assert rotating.value(1) == b"first"
 
 
-async def test_secret_stays_marked_exposed_while_its_revocation_is_pending(rotating: RotationLab):
+async def test_secret_stays_flagged_as_compromised_while_its_revocation_is_pending(
+    rotating: RotationLab,
+):
     rotating.party.refuses.add(HookAction.RETIRE)
     await evict(rotating)
     assert "version 1" in rotating.control.secrets.inspect(ADMIN, "db")["must_rotate"]
 
 
-async def test_eviction_reports_must_be_rotated_if_the_rotation_fails(rotating: RotationLab):
+async def test_eviction_reports_that_a_secret_still_needs_rotating_if_its_rotation_fails(
+    rotating: RotationLab,
+):
     rotating.party.locks_out = True
     row = await evict(rotating)
     assert row["outcome"] == "must be rotated"
     assert row["is_primary"] is True
 
 
-async def test_eviction_ends_the_overlap_of_an_old_version_that_the_node_had(rotating: RotationLab):
+async def test_eviction_ends_the_overlap_period_of_an_old_version_that_the_node_had(
+    rotating: RotationLab,
+):
     await rotating.control.set_node_state(rotating.node_id, NodeState.DOWN)
     await rotating.start()
     duty = rotating.duty()
@@ -106,7 +116,7 @@ async def test_eviction_ends_the_overlap_of_an_old_version_that_the_node_had(rot
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_manual_rotation_gives_an_exposed_version_no_overlap(rotating: RotationLab) -> None:
+async def test_manual_rotation_gives_a_compromised_version_no_overlap_period(rotating: RotationLab):
     lab = rotating.control
     await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
     await evict(rotating, moves=0)
@@ -117,7 +127,7 @@ async def test_manual_rotation_gives_an_exposed_version_no_overlap(rotating: Rot
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
 
 
-async def test_eviction_flags_an_abandoned_revocation_if_extra_passwords_exist(
+async def test_eviction_demands_rotation_if_revocation_was_abandoned_and_extra_passwords_exist(
     rotating: RotationLab,
 ) -> None:
     await rotate_with_overlap(rotating)
@@ -132,7 +142,7 @@ async def test_eviction_flags_an_abandoned_revocation_if_extra_passwords_exist(
 @pytest.mark.parametrize(
     ("first_version", "outcome"), [(1, "nothing to do"), (1_000, "must be rotated")]
 )
-async def test_eviction_flags_an_unknown_extra_password_only_after_a_restore(
+async def test_eviction_demands_rotation_for_an_accounts_unknown_password_only_after_a_restore(
     rotating: RotationLab, first_version: int, outcome: str
 ) -> None:
     lab = rotating.control
@@ -142,16 +152,18 @@ async def test_eviction_flags_an_unknown_extra_password_only_after_a_restore(
 
 
 @pytest.mark.parametrize("rotating", [FORMAT_2], indirect=True)
-async def test_rotation_overlap_option_is_refused_until_upgrade_is_finished(rotating: RotationLab):
+async def test_rotation_overlap_option_is_refused_until_a_cluster_upgrade_is_finished(
+    rotating: RotationLab,
+):
     with pytest.raises(Conflict, match="upgrade finish"):
         await rotating.start(overlap_s=0.0)
 
 
 @pytest.mark.parametrize("hook", ["", "other", None])
-async def test_eviction_flags_a_password_whose_hook_was_removed_or_replaced(
+async def test_eviction_warns_of_a_password_whose_rotation_hook_was_removed_or_replaced(
     rotating: RotationLab, hook: str | None
 ) -> None:
-    """With `hook=None`, the whole schedule is removed."""
+    """The case `hook=None` removes the secret's rotation schedule together with its hook."""
     lab = rotating.control
     await rotate_with_overlap(rotating)
     await deliver(lab, rotating.node_id)

@@ -1,4 +1,4 @@
-"""`node evict --rotate` marks and rotates the node's secrets, and is safe to repeat."""
+"""`node evict --rotate` treats a node's secrets as stolen, rotates them, and is safe to repeat."""
 
 import pytest
 
@@ -49,7 +49,7 @@ def get_outcomes(response: Result) -> dict[str, str]:
 NODE = "node-of-red"
 
 
-async def test_eviction_without_rotate_marks_no_secret_as_exposed(lab: DispatchLab) -> None:
+async def test_eviction_without_rotate_marks_no_secret_as_compromised(lab: DispatchLab) -> None:
     node_id = await join_node_with_secrets(lab, "db")
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=False))
     assert response.body["state"] == "evicted"
@@ -61,7 +61,7 @@ async def test_eviction_without_rotate_marks_no_secret_as_exposed(lab: DispatchL
 
 
 @pytest.mark.threat("T-34")
-async def test_eviction_marks_only_the_secrets_that_the_node_held(lab: DispatchLab) -> None:
+async def test_eviction_flags_only_the_secrets_that_the_node_had_as_compromised(lab: DispatchLab):
     await join_node_with_secrets(lab, "db", "key")
     await lab.create_secret("other")
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
@@ -76,7 +76,9 @@ async def test_eviction_marks_only_the_secrets_that_the_node_held(lab: DispatchL
     assert lab.secrets.inspect(AUDITOR, "other")["must_rotate"] == ""
 
 
-async def test_exposure_warning_ends_when_the_exposed_version_is_retired(lab: DispatchLab) -> None:
+async def test_warning_about_a_compromised_version_ends_when_that_version_is_retired(
+    lab: DispatchLab,
+):
     await join_node_with_secrets(lab, "db")
     await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
     await lab.rotate("db", b"second")
@@ -90,7 +92,9 @@ async def test_exposure_warning_ends_when_the_exposed_version_is_retired(lab: Di
     assert shown == ""
 
 
-async def test_pinned_exposed_version_is_still_flagged_after_a_rotation(lab: DispatchLab) -> None:
+async def test_compromised_version_that_a_service_pins_is_still_flagged_after_a_rotation(
+    lab: DispatchLab,
+):
     node_id = await lab.join(NODE)
     await lab.create_secret("db", b"first")
     pinned = (ReferenceDraft(source="db", version=1),)
@@ -106,7 +110,9 @@ async def test_pinned_exposed_version_is_still_flagged_after_a_rotation(lab: Dis
     )
 
 
-async def test_eviction_rotates_scheduled_secrets_and_lists_the_others(lab: DispatchLab) -> None:
+async def test_eviction_rotates_secrets_that_have_a_rotation_schedule_and_lists_the_others(
+    lab: DispatchLab,
+):
     await join_node_with_secrets(lab, "db", "key")
     await add_schedule(lab, "db")
     assert lab.exposure.of_node(AUDITOR, NODE)["eviction"] == [
@@ -125,7 +131,7 @@ async def test_eviction_rotates_scheduled_secrets_and_lists_the_others(lab: Disp
     assert again.body["operation"] == response.body["operation"]
 
 
-async def test_eviction_reports_a_rotation_that_cannot_start_and_retries_on_repeat(
+async def test_repeating_an_eviction_retries_a_rotation_that_could_not_start(
     lab: DispatchLab,
 ) -> None:
     node_id = await join_node_with_secrets(lab, "db")
@@ -187,7 +193,9 @@ async def test_a_resent_request_evicts_once(lab: DispatchLab) -> None:
     assert first.body == again.body
 
 
-async def test_eviction_marks_more_secrets_than_fit_in_one_transaction(lab: DispatchLab) -> None:
+async def test_eviction_flags_all_compromised_secrets_even_if_that_needs_several_transactions(
+    lab: DispatchLab,
+):
     names = [f"secret-{number:02}" for number in range(35)]
     await join_node_with_secrets(lab, *names)
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
@@ -195,7 +203,7 @@ async def test_eviction_marks_more_secrets_than_fit_in_one_transaction(lab: Disp
     assert all(get_secret(lab, name).primary.exposed_by == NODE for name in names)
 
 
-async def test_eviction_marks_secrets_that_another_manager_delivered(
+async def test_eviction_flags_secrets_as_compromised_even_if_another_manager_delivered_them(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     node_id = await lab.deploy_service("db")

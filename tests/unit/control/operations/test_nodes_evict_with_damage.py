@@ -22,7 +22,9 @@ RECEIPTS = (Kind.RECEIPT, Kind.DELIVERY)
 
 @pytest.fixture
 async def rotating(stores: StoreFixture) -> RotationLab:
-    """A cluster whose node `n1` has received `db` (with a hook) and `key` (without a schedule)."""
+    """A cluster whose node `n1` has received `db` (with a rotation hook) and `key` (without a
+    schedule).
+    """
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     rotating = RotationLab(lab)
@@ -35,7 +37,9 @@ async def rotating(stores: StoreFixture) -> RotationLab:
 
 
 async def damage_record(rotating: RotationLab, kind: Kind) -> None:
-    """Write garbage over a record of this kind, preferably one of the secret `key` or the node."""
+    """Corrupt one record of this kind, preferring one that belongs to the node or to the secret
+    named `key`.
+    """
     lab = rotating.control
     secret, service = lab.view.secret_by_name("key").record, lab.view.service_by_name("api").record
     task = task_id(ServiceId(service.id), rotating.node_id)
@@ -80,7 +84,9 @@ async def test_eviction_lists_a_damaged_secret_and_rotates_the_intact_secret(rot
     assert exposure["live"] == 1
 
 
-async def test_eviction_marks_all_secrets_despite_a_damaged_rotation_record(rotating: RotationLab):
+async def test_eviction_flags_all_secrets_as_compromised_despite_a_damaged_rotation_record(
+    rotating: RotationLab,
+):
     await damage_record(rotating, Kind.ROTATION)
     body = await evict(rotating)
     assert get_outcomes(body) == {"db": "must be rotated", "key": "must be rotated"}
@@ -103,7 +109,7 @@ async def test_eviction_removes_node_and_lists_all_secrets_despite_damaged_recor
 
 
 @pytest.mark.parametrize("kind", RECEIPTS)
-async def test_damaged_receipt_fails_and_says_that_the_node_is_evicted(
+async def test_eviction_error_about_a_damaged_delivery_receipt_says_that_the_node_was_evicted(
     rotating: RotationLab, kind: Kind
 ) -> None:
     await damage_record(rotating, kind)

@@ -1,4 +1,4 @@
-"""Tests nodes that are reserved for labels, and secrets that are confined to certain nodes."""
+"""Tests nodes that run only services with certain labels, and secrets limited to certain nodes."""
 
 import pytest
 
@@ -53,7 +53,7 @@ pytestmark = pytest.mark.usefixtures("nodes")
 
 
 @pytest.mark.threat("T-140")
-async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
+async def test_node_reserved_for_labels_runs_only_services_with_one_of_those_labels(lab):
     await lab.create_service("shop", labels=RED, is_global=True)
     await lab.create_service("pay", labels=BLUE, is_global=True, uid=21_001)
     assert await place_service(lab, "shop") == {"prod", "laptop"}
@@ -73,7 +73,7 @@ async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
     assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
-async def test_replica_leaves_reserved_nodes_and_its_wait_reason_hides_the_label(lab):
+async def test_replica_moves_off_nodes_reserved_for_another_team_without_revealing_that_team(lab):
     await lab.create_service("shop", labels=RED)
     (first,) = await place_service(lab, "shop")
     await reserve(lab, first, "team=blue")
@@ -87,7 +87,7 @@ async def test_replica_leaves_reserved_nodes_and_its_wait_reason_hides_the_label
 
 
 @pytest.mark.threat("T-142")
-async def test_service_runs_only_on_nodes_that_its_confined_secret_allows(lab):
+async def test_service_runs_only_on_the_nodes_to_which_its_secret_is_confined(lab):
     await lab.create_service("pay", "db", replicas=2)
     await confine(lab, "db", PROD)
     assert await place_service(lab, "pay") == {"prod"}
@@ -105,14 +105,14 @@ async def test_service_runs_only_on_nodes_that_its_confined_secret_allows(lab):
     assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
-async def test_global_service_without_a_permitted_node_has_a_reason(lab):
+async def test_global_service_that_no_node_may_run_reports_why(lab):
     await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
     await lab.create_service("debug", "key", is_global=True, constraints=("node.name==laptop",))
     assert await place_service(lab, "debug") == set()
     assert "the confined secret key" in lab.services.list_tasks(ADMIN, "debug")["waiting"]
 
 
-async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):
+async def test_restriction_that_would_end_running_tasks_needs_confirmation(lab):
     alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
     await lab.create_service("pay", "db", labels=BLUE, is_global=True)
     await lab.create_service("shop", "db", labels=RED, is_global=True, uid=21_001)
@@ -131,7 +131,7 @@ async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_
     assert await place_service(lab, "shop") == {"prod"}
 
 
-async def test_use_grant_cannot_lift_a_confinement_or_reserve_a_node(lab):
+async def test_permission_to_use_a_secret_does_not_allow_unconfining_it_or_reserving_a_node(lab):
     bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "team=blue": Level.USE})
     await confine(lab, "db", PROD)
     with pytest.raises(PermissionDenied):
@@ -168,7 +168,7 @@ async def test_operator_cannot_set_a_reserved_label_that_they_do_not_control(lab
     assert "prod" in await place_service(lab, "old")
 
 
-async def test_operator_with_control_grant_or_scope_may_set_a_reserved_label(lab):
+async def test_operator_who_controls_a_label_may_set_it_even_if_nodes_are_reserved_for_it(lab):
     await reserve(lab, "prod", "team=red", "zone=pci")
     alice = await add_team_member(lab, "alice", {"zone=pci": Level.CONTROL})
     draft = build_service_draft("pay", labels={"zone": "pci"}, is_global=True)
@@ -178,7 +178,7 @@ async def test_operator_with_control_grant_or_scope_may_set_a_reserved_label(lab
     assert await place_service(lab, "pay") == lab.get_placed_nodes("shop") == {"prod", "laptop"}
 
 
-async def test_reservation_lists_other_teams_services_that_already_have_the_label(lab):
+async def test_reserving_a_node_for_a_label_lists_other_teams_services_with_that_label(lab):
     await lab.create_service("shop", labels={**RED, "zone": "pci"})
     await lab.create_service("pay", labels={"zone": "pci"}, uid=21_001)
     with pytest.raises(Conflict):
@@ -186,7 +186,7 @@ async def test_reservation_lists_other_teams_services_that_already_have_the_labe
     assert (await reserve(lab, "prod", "zone=pci"))["tagged_services"] == ["shop"]
 
 
-async def test_reserving_token_restricts_the_label_and_reserves_joined_nodes(lab):
+async def test_join_token_with_reserved_for_option_reserves_its_nodes_for_that_label(lab):
     token = await lab.create_token(reserved_for=["zone=pci"])
     draft = build_service_draft("shop", labels={**RED, "zone": "pci"})
     with pytest.raises(PermissionDenied):
@@ -200,7 +200,7 @@ async def test_reserving_token_restricts_the_label_and_reserves_joined_nodes(lab
         await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
-async def test_invalid_or_premature_reservations_and_confinements_are_refused(lab):
+async def test_node_and_secret_restrictions_are_refused_if_invalid_or_before_a_cluster_upgrade(lab):
     for wrong in ("team", "=blue", "team=a b", "team==blue"):
         with pytest.raises(InvalidRequest):
             await reserve(lab, "prod", wrong)
@@ -219,7 +219,7 @@ async def test_invalid_or_premature_reservations_and_confinements_are_refused(la
             await attempt()
 
 
-async def test_status_advises_while_teams_share_unreserved_nodes(lab):
+async def test_status_gives_advice_while_teams_share_nodes_that_are_not_reserved(lab):
     alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
     outsider = await add_team_member(lab, "sam", {"team=green": Level.CONTROL})
     await add_team_member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})

@@ -46,7 +46,9 @@ async def test_removed_secrets_rollout_is_hidden_from_new_owner_of_its_name(lab:
 
 @pytest.mark.threat("T-66")
 async def test_secret_rollout_hides_other_teams_service_names_and_errors(fleet: Fleet) -> None:
-    """An admin has attached team red's secret to a service of team blue."""
+    """An admin can attach one team's secret to another team's service, so one rollout can involve
+    both teams.
+    """
     await fleet.set_up(labels=BLUE)
     await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", LabelChange(add=RED))
     rollout = await fleet.rotate()

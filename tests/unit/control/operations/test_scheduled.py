@@ -33,7 +33,7 @@ PREPARE, CONFIRM, RETIRE, ROLLBACK = (
 # --- the schedule -----------------------------------------------------------------------------
 
 
-async def test_schedule_rotates_once_per_interval(rotating: RotationLab) -> None:
+async def test_rotation_schedule_rotates_once_per_interval(rotating: RotationLab) -> None:
     await rotating.carry_out(moves=2)
     assert len(rotating.control.view.rotations) == 0
     rotating.control.clock.advance(EVERY_S)
@@ -53,7 +53,7 @@ async def test_long_outage_is_followed_by_one_rotation(rotating: RotationLab) ->
     assert 0.9 * EVERY_S < left_s <= EVERY_S
 
 
-async def test_schedule_rotates_again_after_a_failed_rotation(rotating: RotationLab):
+async def test_rotation_schedule_rotates_again_after_a_failed_rotation(rotating: RotationLab):
     rotating.party.refuses.add(PREPARE)
     rotating.control.clock.advance(EVERY_S)
     await rotating.carry_out(moves=40, step_s=10)
@@ -68,8 +68,10 @@ async def test_schedule_rotates_again_after_a_failed_rotation(rotating: Rotation
     assert len(rotating.control.view.rotations) == 1
 
 
-async def test_generated_values_follow_the_format_of_schedule_or_request(rotating: RotationLab):
-    """The hook receives the whole value, including the text around the random part."""
+async def test_generated_values_match_the_format_given_in_the_rotation_schedule_or_request(
+    rotating: RotationLab,
+):
+    """A format can put fixed text around a random part. The rotation hook receives all of it."""
     control = rotating.control
     draft = ScheduleDraft(generator='{"password": "{b:32}"}')
     await rotating.scheduled.set_schedule(control.context(), "db", draft)
@@ -82,10 +84,12 @@ async def test_generated_values_follow_the_format_of_schedule_or_request(rotatin
     assert re.fullmatch(rb'\{"password": "[\w-]{32}"\}', found[1])
 
 
-async def test_database_hook_refuses_a_generator_format(
+async def test_database_rotation_hook_cannot_be_combined_with_a_custom_value_format(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The hook would make the text around the random part a part of the password."""
+    """A format puts fixed text around a random password, and the hook would set all of that as the
+    database password.
+    """
     monkeypatch.setattr(rotating.party, "listed", lambda: [("party", "postgresql", "")])
     with pytest.raises(InvalidRequest, match="'party' makes the whole value a password"):
         await rotating.start(generator="pw-{b:32}")
@@ -116,7 +120,9 @@ async def test_second_rotation_request_joins_the_running_rotation(rotating: Rota
     assert len(rotating.control.view.rotations) == 1
 
 
-async def test_two_managers_start_one_rotation(rotating: RotationLab, second: ControlLab) -> None:
+async def test_two_managers_do_not_start_the_same_rotation_twice(
+    rotating: RotationLab, second: ControlLab
+):
     other = RotationLab(second)
     await asyncio.gather(rotating.start(), other.start())
     assert len(rotating.control.view.rotations) == 1
@@ -177,7 +183,7 @@ async def test_cancelled_rotation_keeps_the_old_version_primary(rotating: Rotati
         ScheduleDraft(hook="unknown"),
     ],
 )
-async def test_bad_schedule_is_refused_and_changes_nothing(
+async def test_invalid_rotation_schedule_is_refused_and_changes_nothing(
     rotating: RotationLab, draft: ScheduleDraft
 ) -> None:
     rotating.party.unknown.add("unknown")
@@ -187,7 +193,7 @@ async def test_bad_schedule_is_refused_and_changes_nothing(
     assert rotating.secret == before
 
 
-async def test_overlap_longer_than_the_interval_is_refused(rotating: RotationLab) -> None:
+async def test_overlap_period_longer_than_the_interval_is_refused(rotating: RotationLab) -> None:
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=EVERY_S))
     with pytest.raises(InvalidRequest, match="overlap"):
         await rotating.scheduled.set_schedule(
@@ -195,7 +201,7 @@ async def test_overlap_longer_than_the_interval_is_refused(rotating: RotationLab
         )
 
 
-async def test_secret_update_refuses_an_overlap_as_long_as_the_rotation_interval(
+async def test_secret_update_refuses_an_overlap_period_as_long_as_the_rotation_interval(
     rotating: RotationLab,
 ) -> None:
     """Otherwise active versions would accumulate until scheduled rotations fail."""
@@ -207,7 +213,7 @@ async def test_secret_update_refuses_an_overlap_as_long_as_the_rotation_interval
     await versions.update(context, "db", VersionTerms(overlap_s=every_s - 1))
 
 
-async def test_deployer_cannot_set_a_hook(rotating: RotationLab) -> None:
+async def test_deployer_cannot_set_a_rotation_hook(rotating: RotationLab) -> None:
     """Hooks run with the manager's rights. The refusal does not reveal whether a hook exists."""
     rotating.party.unknown.add("unknown")
     control = rotating.control

@@ -1,4 +1,4 @@
-"""Hooks receive a secret's values, so only admins may choose the value of a secret with a hook."""
+"""A rotation hook receives its secret's values, so only admins may choose those values."""
 
 import pytest
 
@@ -19,7 +19,7 @@ TYPED = b"'; text of an operator's; --"
 
 @pytest.fixture
 async def reds(rotating: RotationLab) -> RotationLab:
-    """A secret with a hook, labelled so that team red's deployer controls it."""
+    """A secret with a rotation hook, labelled so that team red's deployer controls it."""
     await rotating.control.secrets.set_labels(
         rotating.control.context(), "db", LabelChange(add={"team": "red"})
     )
@@ -31,7 +31,7 @@ async def rotate_by_hand(lab: RotationLab, value: bytes = TYPED) -> None:
 
 
 @pytest.mark.threat("T-68")
-async def test_deployer_cannot_pass_chosen_text_to_a_hook(reds: RotationLab) -> None:
+async def test_deployer_cannot_pass_chosen_text_to_a_rotation_hook(reds: RotationLab) -> None:
     with pytest.raises(PermissionDenied, match=r"hook 'party'.*rotate db --generate"):
         await rotate_by_hand(reds)
     typed = RotationDraft(generator=f"{TYPED.decode()}{{b:16}}")
@@ -47,7 +47,9 @@ async def test_deployer_cannot_pass_chosen_text_to_a_hook(reds: RotationLab) -> 
 
 
 @pytest.mark.threat("T-68")
-async def test_adding_a_hook_requires_repeating_the_existing_generator_format(lab: ControlLab):
+async def test_adding_a_rotation_hook_requires_restating_the_secrets_custom_value_format(
+    lab: ControlLab,
+):
     rotating = RotationLab(lab)
     await rotating.initialise(hook="")
     context, text = lab.context(), f"{TYPED.decode()}{{b:16}}"
@@ -58,7 +60,7 @@ async def test_adding_a_hook_requires_repeating_the_existing_generator_format(la
     await rotating.scheduled.set_schedule(lab.context(), "db", named)
 
 
-async def test_deployer_rotates_through_the_hook(reds: RotationLab) -> None:
+async def test_deployer_may_start_a_rotation_that_calls_the_secrets_hook(reds: RotationLab) -> None:
     await reds.scheduled.start(reds.control.context(DEPLOYER), "db")
     await reds.carry_out()
     assert reds.rotation.step == RotationStep.DONE
@@ -71,8 +73,12 @@ async def test_admins_manual_rotation_warns_that_the_hook_was_not_called(reds: R
     assert response.body["hook_not_called"] == "party"
 
 
-async def test_deployer_rolls_a_secret_with_a_hook_back_by_only_one_version(reds: RotationLab):
-    """The hook has seen the previous version, but may never have seen older ones."""
+async def test_deployer_rolls_a_secret_with_a_rotation_hook_back_by_only_one_version(
+    reds: RotationLab,
+):
+    """A deployer must not choose what a rotation hook receives. The hook already knows the previous
+    version, but perhaps not older ones.
+    """
     context = reds.control.context
     await reds.control.versions.update(context(), "db", VersionTerms(keep=9))
     for _ in range(2):
@@ -86,7 +92,9 @@ async def test_deployer_rolls_a_secret_with_a_hook_back_by_only_one_version(reds
 
 
 async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook(reds: RotationLab):
-    """The hook was not called for the admin's manual rotation, whose rollout is still running."""
+    """An admin's manual rotation bypasses the hook, so a deployer may not undo it, even while its
+    rollout is still running.
+    """
     context = reds.control.context
     slowly = PolicyChange(parallelism=1, monitor_s=60.0)
     response = await reds.control.secrets.rotate(
@@ -98,14 +106,16 @@ async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook
     await actions.rollback(context(), str(response.body["rollout"]))
 
 
-async def test_deployer_cannot_remove_a_schedule_that_has_a_hook(reds: RotationLab) -> None:
+async def test_deployer_cannot_remove_a_schedule_that_has_a_rotation_hook(reds: RotationLab):
     with pytest.raises(PermissionDenied, match="hook 'party'"):
         await reds.scheduled.remove_schedule(reds.control.context(DEPLOYER), "db")
     assert reds.secret.schedule is not None
 
 
-async def test_removing_a_schedule_keeps_the_hook_by_default(reds: RotationLab) -> None:
-    """Without the hook, the next rotation would change the files but not the third party."""
+async def test_removing_a_schedule_keeps_the_rotation_hook_by_default(reds: RotationLab) -> None:
+    """Without its hook, a later rotation would change the password in the services' files, but not
+    in the system that checks it.
+    """
     context = reds.control.context
     await reds.scheduled.remove_schedule(context(), "db")
     assert reds.secret.schedule == RotationSchedule(0.0, "password", 32, "party")
@@ -116,7 +126,7 @@ async def test_removing_a_schedule_keeps_the_hook_by_default(reds: RotationLab) 
     assert reds.secret.schedule is None
 
 
-async def test_deployer_can_remove_a_schedule_without_a_hook(reds: RotationLab) -> None:
+async def test_deployer_can_remove_a_schedule_without_a_rotation_hook(reds: RotationLab) -> None:
     context = reds.control.context
     await reds.scheduled.set_schedule(context(), "db", ScheduleDraft(hook=""))
     await reds.scheduled.remove_schedule(context(DEPLOYER), "db")
@@ -124,7 +134,7 @@ async def test_deployer_can_remove_a_schedule_without_a_hook(reds: RotationLab) 
     await rotate_by_hand(reds)
 
 
-async def test_hook_test_needs_an_admin_and_reports_the_hooks_problem(reds: RotationLab) -> None:
+async def test_only_an_admin_may_test_a_rotation_hook_and_is_told_why_it_fails(reds: RotationLab):
     with pytest.raises(PermissionDenied):
         await reds.scheduled.test_hook(reds.control.context(DEPLOYER), "party")
     response = await reds.scheduled.test_hook(reds.control.context(), "party")

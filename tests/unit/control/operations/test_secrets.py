@@ -60,14 +60,14 @@ async def test_responses_and_lists_contain_no_secret_value(lab: ControlLab) -> N
     assert all(CANARY not in r.record.answer for r in lab.view.requests.values())
 
 
-async def test_sizes_out_of_range_are_refused(lab: ControlLab) -> None:
+async def test_secret_values_outside_the_size_limits_are_refused(lab: ControlLab) -> None:
     with pytest.raises(PayloadTooLarge):
         await lab.create_secret("db", bytes(MAX_VALUE_BYTES + 1))
     with pytest.raises(InvalidRequest, match="empty"):
         await lab.create_secret("db", b"")
 
 
-async def test_largest_value_is_stored(lab: ControlLab) -> None:
+async def test_value_of_the_maximum_size_is_stored(lab: ControlLab) -> None:
     await lab.create_secret("db", bytes(MAX_VALUE_BYTES))
     assert len(read_value(lab, "db", 1)) == MAX_VALUE_BYTES
 
@@ -91,7 +91,7 @@ async def test_two_managers_cannot_create_secrets_with_the_same_name(
 
 
 @pytest.mark.parametrize("name", ["", ".x", "a/b", "a" * 65, "../x"])
-async def test_bad_names_are_refused(lab: ControlLab, name: str) -> None:
+async def test_invalid_secret_names_are_refused(lab: ControlLab, name: str) -> None:
     with pytest.raises(InvalidName):
         await lab.create_secret(name)
 
@@ -137,7 +137,7 @@ async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_act
     assert [read_value(lab, "db", number) for number in (1, 2)] == [b"1", b"2"]
 
 
-async def test_pinned_version_survives_rotations(lab: ControlLab) -> None:
+async def test_pinned_secret_version_survives_rotations(lab: ControlLab) -> None:
     await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
@@ -187,7 +187,7 @@ async def test_secret_in_use_is_not_removed(lab: ControlLab) -> None:
         await lab.secrets.remove(lab.context(), "db")
 
 
-async def test_secret_of_a_previous_spec_is_not_removed(lab: ControlLab) -> None:
+async def test_secret_that_a_service_needs_for_rollback_cannot_be_removed(lab: ControlLab) -> None:
     await lab.create_secret("db")
     await lab.create_service("web", "db")
     await lab.services.update(lab.context(), "web", build_service_draft("web"))
@@ -199,7 +199,9 @@ async def test_secret_of_a_previous_spec_is_not_removed(lab: ControlLab) -> None
     assert len(lab.view.secret_values) == 0
 
 
-async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> None:
+async def test_secret_cannot_be_removed_while_a_task_of_a_removed_service_still_has_it(
+    lab: ControlLab,
+):
     await lab.create_secret("db")
     node_id = await lab.join("n1")
     service = await lab.create_service("web", "db")
@@ -228,7 +230,7 @@ async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> Non
 async def test_concurrent_secret_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Two managers decide at the same time, and neither has seen the other's write."""
+    """The two requests may reach different managers, neither of which sees the other's write."""
     for number in range(5):
         name = f"db{number}"
         await lab.create_secret(name)

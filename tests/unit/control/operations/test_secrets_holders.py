@@ -69,7 +69,7 @@ def get_labels(lab: ControlLab) -> dict[str, str]:
 
 
 @pytest.mark.threat("T-69")
-async def test_moving_a_used_secret_to_another_team_needs_keep_services(lab: ControlLab) -> None:
+async def test_moving_a_used_secret_to_another_team_needs_keep_services_flag(lab: ControlLab):
     """The former team's service would otherwise keep getting new versions unnoticed."""
     await create_red_secret_and_service(lab)
     advice = r"service 'web',.*--keep-services.*service update web --secret-rm db"
@@ -81,7 +81,7 @@ async def test_moving_a_used_secret_to_another_team_needs_keep_services(lab: Con
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
 
-async def test_keep_services_allows_moving_a_used_secret_to_another_team(lab: ControlLab) -> None:
+async def test_keep_services_flag_allows_moving_a_used_secret_to_another_team(lab: ControlLab):
     await create_red_secret_and_service(lab)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE, keep_services=True))
     assert get_labels(lab) == BLUE
@@ -97,8 +97,10 @@ async def test_rollback_cannot_reattach_a_secret_that_moved_to_another_team(lab:
         await lab.services.rollback(lab.context(DEPLOYER), "web")
 
 
-async def test_unfinished_detach_blocks_moving_a_secret_to_another_team(lab: ControlLab) -> None:
-    """If the update fails, an automatic rollback attaches the secret again."""
+async def test_secret_cannot_move_to_another_team_while_a_service_update_is_detaching_it(
+    lab: ControlLab,
+):
+    """If the service update failed, its rollback would give the former team the secret again."""
     await create_red_secret_and_service(lab)
     await lab.join("n1")
     await lab.run_rounds(lab.duty())
@@ -125,7 +127,7 @@ async def test_service_without_a_team_does_not_block_a_secrets_label_change(lab:
     assert get_labels(lab) == BLUE
 
 
-async def test_moving_a_used_config_to_another_team_needs_keep_services(lab: ControlLab) -> None:
+async def test_moving_a_used_config_to_another_team_needs_keep_services_flag(lab: ControlLab):
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     reference = ReferenceDraft(source="conf", config=True)
     await lab.create_service("web", references=(reference,), labels=RED)
@@ -139,7 +141,9 @@ async def test_moving_a_used_config_to_another_team_needs_keep_services(lab: Con
 
 @pytest.fixture
 async def shared(lab: ControlLab) -> ControlLab:
-    """A cluster where one red and two blue services use team red's secret and config."""
+    """A cluster where team red's secret and config are used by one of its own services and two of
+    team blue's.
+    """
     await lab.create_secret("db", team="red")
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     conf, pinned = (
@@ -173,7 +177,9 @@ async def test_deployer_sees_own_services_by_name_and_others_as_a_count(shared: 
 
 @pytest.mark.threat("T-70")
 async def test_refused_label_change_counts_hidden_services_without_naming_them(lab: ControlLab):
-    """The deployer removes the label that gives another deployer access to the secret."""
+    """Removing a secret's label can take access from another deployer, whose service names must
+    stay private.
+    """
     zone = {"zone": "a"}
     await lab.write(
         OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)

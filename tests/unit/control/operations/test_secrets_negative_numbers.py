@@ -46,14 +46,14 @@ def list_cases() -> list[tuple[type[Body], str]]:
     return [(draft, name) for draft in drafts for name in list_numeric_fields(draft)]
 
 
-def test_numeric_fields_of_drafts_are_discovered() -> None:
+def test_list_numeric_fields_finds_the_numeric_fields_of_request_types() -> None:
     found = {f"{draft.__name__}.{name}" for draft, name in list_cases()}
     assert {"UpdateDraft.delay_s", "ServiceDraft.replicas", "VersionTerms.overlap_s"} <= found
     assert len(found) > 20
 
 
 async def submit_draft(lab: ControlLab, draft: type[Body], **fields: object) -> None:
-    """Build a draft with these fields, and pass it to the operation that accepts it."""
+    """Build a request body of type `draft`, and pass it to the operation that accepts it."""
     plain = convert_body({**PLAIN.get(draft, {}), **fields}, draft)
     context = lab.context()
     match plain:

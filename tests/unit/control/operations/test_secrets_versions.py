@@ -43,7 +43,7 @@ DAY_S = 86_400.0
         (VersionTerms(expires_in_s=1, expires_at="2027-01-01"), "one expiry"),
     ],
 )
-async def test_rotation_with_invalid_overlap_or_expiry_is_refused(
+async def test_rotation_with_invalid_overlap_period_or_expiry_is_refused(
     lab: ControlLab, terms: VersionTerms, why: str
 ) -> None:
     await lab.secrets.create(
@@ -116,7 +116,9 @@ async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab)
     assert get_version_states(lab)[3] == "primary"
 
 
-async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(lab: ControlLab):
+async def test_secret_version_is_kept_while_a_current_or_previous_service_spec_pins_it(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
@@ -155,7 +157,7 @@ async def test_invalid_references_to_the_previous_version_are_refused(
         await lab.services.create(lab.context(), build_service_draft("web", references=references))
 
 
-async def test_prune_destroys_and_reports_versions_beyond_keep(lab: ControlLab) -> None:
+async def test_prune_destroys_and_reports_versions_beyond_the_retention_count(lab: ControlLab):
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(keep=3))
     for number in (b"2", b"3", b"4"):
         await rotate(lab, number)
@@ -181,7 +183,7 @@ async def test_prune_keeps_the_old_version_during_a_rollout(lab: ControlLab) -> 
     assert read_value(lab, 1) == b"1"
 
 
-async def test_lowering_keep_destroys_the_oldest_version(lab: ControlLab) -> None:
+async def test_lowering_the_retention_count_destroys_the_oldest_version(lab: ControlLab) -> None:
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(keep=2))
     for number in (b"2", b"3"):
         await rotate(lab, number)
@@ -192,7 +194,7 @@ async def test_lowering_keep_destroys_the_oldest_version(lab: ControlLab) -> Non
 
 
 @pytest.mark.parametrize("keep", [-1, 51])
-async def test_keep_must_be_between_0_and_50(lab: ControlLab, keep: int) -> None:
+async def test_number_of_versions_to_keep_must_be_between_0_and_50(lab: ControlLab, keep: int):
     await lab.create_secret("db")
     with pytest.raises(InvalidRequest, match="0 to 50"):
         await lab.versions.update(lab.context(), "db", VersionTerms(keep=keep))
@@ -206,7 +208,7 @@ async def test_an_update_that_changes_nothing_is_refused(lab: ControlLab) -> Non
         await lab.versions.update(lab.context(), "db", VersionTerms())
 
 
-async def test_the_expiry_of_the_primary_can_be_set_and_taken_away(lab: ControlLab) -> None:
+async def test_expiry_of_the_primary_version_can_be_set_and_cleared(lab: ControlLab) -> None:
     await lab.create_secret("db")
     update = lab.versions.update
     await update(lab.context(), "db", VersionTerms(expires_at="2026-02-01", overlap_s=60))
@@ -232,7 +234,7 @@ async def test_expiry_warnings_are_logged_once_and_the_version_stays_primary(lab
     assert get_version_states(lab) == {1: "primary"}
 
 
-async def test_version_list_shows_pinning_services_and_retirement_time(lab: ControlLab) -> None:
+async def test_version_list_shows_which_services_pin_a_version_and_when_it_retires(lab: ControlLab):
     await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
@@ -261,7 +263,9 @@ async def test_deployer_accesses_versions_of_their_own_secrets_only(lab: Control
         lab.versions.list(DEPLOYER, "db")
 
 
-async def test_secret_referenced_with_its_previous_version_cannot_be_removed(lab: ControlLab):
+async def test_secret_cannot_be_removed_while_a_service_mounts_its_current_and_previous_version(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), build_service_draft("web", references=(both,)))

@@ -96,7 +96,9 @@ async def test_certificate_names_the_service_and_ignores_csr_extensions(lab: Con
     assert (leaf.not_valid_after_utc - lab.clock.now()).total_seconds() == 3_600.0
 
 
-async def test_chain_ends_at_the_anchor_that_services_are_given(lab: ControlLab) -> None:
+async def test_certificate_chain_ends_at_the_ca_certificate_that_services_are_given(
+    lab: ControlLab,
+):
     node_id, service_id = await place_service(lab)
     certificate = await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     (anchor,) = map(x509.load_der_x509_certificate, certificate.anchors)
@@ -166,7 +168,7 @@ async def test_without_the_placement_check_a_node_gets_any_services_certificate(
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_no_certificate_is_issued_after_node_service_or_option_is_removed(
+async def test_no_certificate_is_issued_after_removing_node_service_or_certificate_option(
     lab: ControlLab, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -179,7 +181,7 @@ async def test_no_certificate_is_issued_after_node_service_or_option_is_removed(
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_lagging_manager_issues_nothing_after_a_removal(
+async def test_lagging_manager_issues_no_certificate_to_a_node_that_is_no_longer_entitled(
     lab: ControlLab, stores: StoreFixture, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -202,7 +204,7 @@ async def test_lagging_manager_issues_nothing_after_a_removal(
 
 
 @pytest.mark.threat("T-30")
-async def test_manager_without_a_quorum_issues_nothing(
+async def test_manager_without_a_quorum_issues_no_certificate(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -214,7 +216,7 @@ async def test_manager_without_a_quorum_issues_nothing(
     assert refused.value.retryable
 
 
-async def test_bad_request_is_refused_before_anything_is_recorded(lab: ControlLab) -> None:
+async def test_invalid_certificate_request_is_refused_before_anything_is_recorded(lab: ControlLab):
     node_id, service_id = await place_service(lab)
     with pytest.raises(InvalidRequest):
         await build_issuer(lab).issue(node_id, service_id, b"no request")
@@ -256,7 +258,7 @@ async def test_secret_cannot_use_a_file_name_of_the_services_certificate(
     await lab.create_service("red", references=references)
 
 
-async def test_spec_shows_the_certificate(lab: ControlLab) -> None:
+async def test_service_spec_shows_its_certificate_option(lab: ControlLab) -> None:
     await lab.create_service("red", certificate=True)
     shown = lab.services.inspect(ADMIN, "red")["spec"]
     assert isinstance(shown, dict)
@@ -280,7 +282,7 @@ async def test_requests_that_fail_without_quorum_do_not_count_toward_rate_limit(
 
 
 class CutOffEngine(WatchedEngine):
-    """An engine that commits nothing while it is cut off."""
+    """A storage engine that commits nothing while it simulates a loss of quorum."""
 
     is_cut_off = True
 
@@ -292,7 +294,9 @@ class CutOffEngine(WatchedEngine):
         return await self._engine.transact(request_id, compares, operations)
 
 
-async def test_signing_policy_needs_an_agent_that_checks_images_and_a_refusal_is_audited(lab):
+async def test_service_under_a_signing_policy_gets_a_certificate_only_if_its_agent_checks_images(
+    lab,
+):
     requested = *await place_service(lab), csr.make_csr(csr.new_key())
     policy = SigningPolicyRecord(id=name_id(Kind.SERVICE, "red"), name="red", teams={"red": 1})
     await lab.write(policy)

@@ -27,7 +27,7 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_
 
 
 async def test_update_with_unchanged_spec_keeps_the_rollback_target(lab: ControlLab) -> None:
-    """An operator may add a secret twice, or a script may resend the current spec."""
+    """A repeated update, as from a script, must not overwrite the spec that a rollback restores."""
     await lab.create_service("web", replicas=1)
     await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2))
     draft = build_service_draft("web", replicas=2)
@@ -111,7 +111,9 @@ async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
     ],
 )
 @pytest.mark.threat("T-15")
-async def test_unusable_references_are_refused(lab: ControlLab, reference: ReferenceDraft) -> None:
+async def test_service_with_invalid_secret_references_is_refused(
+    lab: ControlLab, reference: ReferenceDraft
+):
     await lab.create_secret("db")
     with pytest.raises(InvalidReference):
         await lab.services.create(
@@ -136,7 +138,7 @@ async def test_unusable_references_are_refused(lab: ControlLab, reference: Refer
         {"on_change": OnChangeDraft(signal="HUP", timeout_s=float("nan"))},
     ],
 )
-async def test_unusable_specs_are_refused(lab: ControlLab, fields: dict[str, object]) -> None:
+async def test_invalid_service_specs_are_refused(lab: ControlLab, fields: dict[str, object]):
     with pytest.raises(InvalidRequest):
         await lab.services.create(lab.context(), build_service_draft("web", **fields))
 
@@ -147,7 +149,7 @@ async def test_service_names_are_dns_labels(lab: ControlLab, name: str) -> None:
         await lab.services.create(lab.context(), build_service_draft(name))
 
 
-async def test_two_references_with_one_target_are_refused(lab: ControlLab) -> None:
+async def test_two_secret_references_with_the_same_file_name_are_refused(lab: ControlLab) -> None:
     await lab.create_secret("a")
     await lab.create_secret("b")
     references = (ReferenceDraft(source="a", target="x"), ReferenceDraft(source="b", target="x"))
@@ -174,7 +176,7 @@ async def test_retired_or_unknown_version_cannot_be_pinned(lab: ControlLab) -> N
             await lab.services.create(lab.context(), draft)
 
 
-async def test_update_keeps_the_previous_spec_and_rollback_swaps(lab: ControlLab) -> None:
+async def test_service_rollback_swaps_the_current_and_the_previous_spec(lab: ControlLab) -> None:
     await lab.create_secret("db")
     await lab.create_service("web", "db", replicas=1)
     await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2), 1)
@@ -333,7 +335,7 @@ async def test_rollout_of_a_new_service_waits_for_its_replicas(lab: ControlLab) 
 
 
 @pytest.mark.threat("T-17")
-def test_drafts_refuse_unknown_fields_without_echoing_values() -> None:
+def test_unknown_request_fields_are_refused_without_echoing_their_values() -> None:
     with pytest.raises(InvalidRequest, match="unknown field") as refused:
         decode_body(b'{"name": "web", "value": "canary"}', ServiceDraft)
     assert "canary" not in str(refused.value)

@@ -1,4 +1,4 @@
-"""Tests services that run as an existing Unix account, and the id range of other services."""
+"""Tests services that run as an existing Unix account, and the uid range for all other services."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -41,7 +41,9 @@ def get_spec(lab: ControlLab) -> ServiceSpec:
 
 
 @pytest.mark.threat("T-63")
-async def test_only_an_admin_sets_an_account_and_deployer_updates_keep_it(lab: ControlLab) -> None:
+async def test_only_an_admin_may_set_a_services_unix_account_and_it_survives_deployer_updates(
+    lab: ControlLab,
+):
     with pytest.raises(PermissionDenied, match=r"service\.account"):
         await lab.services.create(lab.context(DEPLOYER), build_web_draft(account="postgres"))
     await lab.services.create(lab.context(DEPLOYER), build_web_draft())
@@ -57,7 +59,9 @@ async def test_only_an_admin_sets_an_account_and_deployer_updates_keep_it(lab: C
 
 
 @pytest.mark.threat("T-63")
-async def test_deployer_cannot_widen_constraints_of_a_service_with_an_account(lab: ControlLab):
+async def test_deployer_cannot_loosen_placement_constraints_of_a_service_with_a_unix_account(
+    lab: ControlLab,
+):
     own, others = "node.labels.team==red", "node.labels.team==blue"
     draft = build_web_draft(account="postgres", constraints=[own])
     await lab.services.create(lab.context(ADMIN), draft)
@@ -76,7 +80,9 @@ async def test_deployer_cannot_widen_constraints_of_a_service_with_an_account(la
 
 
 @pytest.mark.threat("T-63")
-async def test_rollback_or_recreation_does_not_restore_a_removed_account(lab: ControlLab) -> None:
+async def test_rolling_back_or_recreating_a_service_does_not_restore_its_removed_unix_account(
+    lab: ControlLab,
+):
     await lab.services.create(lab.context(ADMIN), build_web_draft(account="postgres"))
     await lab.services.update(
         lab.context(ADMIN), "web", build_web_draft(account="", update={"canary": 1})
@@ -100,7 +106,7 @@ async def test_root_or_malformed_account_name_is_refused(lab: ControlLab, accoun
         await lab.services.create(lab.context(), build_web_draft(account=account))
 
 
-async def test_changing_the_id_range_keeps_ids_of_existing_services(lab: ControlLab) -> None:
+async def test_changing_the_uid_range_keeps_the_uids_of_existing_services(lab: ControlLab) -> None:
     await lab.services.create(lab.context(), build_web_draft())
     uid = get_spec(lab).uid
     assert get_spec(lab).own_ids
@@ -120,7 +126,9 @@ async def test_changing_the_id_range_keeps_ids_of_existing_services(lab: Control
 
 
 @as_first_release
-async def test_accounts_and_custom_id_range_are_refused_until_upgrade_is_finished(lab: ControlLab):
+async def test_unix_accounts_and_custom_uid_range_are_refused_until_cluster_upgrade_is_finished(
+    lab: ControlLab,
+):
     await lab.services.create(lab.context(), build_web_draft())
     assert get_spec(lab).uid in IdRange()
     assert not get_spec(lab).own_ids
@@ -131,7 +139,7 @@ async def test_accounts_and_custom_id_range_are_refused_until_upgrade_is_finishe
 
 
 @as_first_release
-async def test_any_newer_spec_field_is_refused_until_upgrade_is_finished(
+async def test_any_newer_spec_field_is_refused_until_a_cluster_upgrade_is_finished(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(INTRODUCED, FORMAT_2, {*INTRODUCED[FORMAT_2], "service.spec.logs"})

@@ -159,7 +159,7 @@ async def test_service_names_per_operator_are_limited(
     await lab.services.create(lab.context(BEA), third)
 
 
-async def test_name_of_a_service_created_before_the_upgrade_is_reserved_on_removal(
+async def test_name_of_a_service_created_before_a_cluster_upgrade_is_reserved_on_removal(
     tmp_path: Path, seed: int
 ) -> None:
     async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
@@ -181,7 +181,9 @@ async def test_name_of_a_service_created_before_the_upgrade_is_reserved_on_remov
             )
 
 
-async def test_names_are_not_reserved_until_the_upgrade_is_finished(tmp_path: Path, seed: int):
+async def test_names_are_not_reserved_until_a_cluster_upgrade_is_finished(
+    tmp_path: Path, seed: int
+):
     async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -230,7 +232,9 @@ async def test_legacy_default_uid_65534_gets_an_automatic_id(lab: ControlLab) ->
 
 @pytest.mark.threat("T-61")
 @pytest.mark.parametrize("fields", OUTSIDE)
-async def test_ids_outside_the_range_are_refused(lab: ControlLab, fields: dict[str, int]) -> None:
+async def test_uid_or_gid_outside_the_allowed_range_is_refused(
+    lab: ControlLab, fields: dict[str, int]
+):
     with pytest.raises(InvalidRequest, match=r"outside 20000-59999.*omit --[ug]id"):
         await lab.services.create(
             lab.context(DEPLOYER), build_service_draft("web", labels=RED, **fields)
@@ -260,7 +264,7 @@ async def test_impossible_uid_or_gid_is_refused_with_the_reason(
             await lab.services.create(lab.context(), draft)
 
 
-async def test_update_keeps_legacy_ids_outside_the_range(lab: ControlLab) -> None:
+async def test_service_update_keeps_a_legacy_uid_and_gid_outside_the_allowed_range(lab: ControlLab):
     await create_legacy_service(lab, 70, 71)
     await lab.services.update(
         lab.context(), "web", build_service_draft("web", uid=70, gid=71, replicas=2)
@@ -300,8 +304,8 @@ def test_id_range_always_excludes_uid_65534() -> None:
     assert 65_534 not in IdRange.parse("60000-70000")
 
 
-async def test_status_reports_services_with_commands_and_legacy_uids(lab: ControlLab) -> None:
-    """Only operators who can see the service get the finding, and its suggested command works."""
+async def test_status_warns_of_services_that_run_commands_under_a_legacy_uid(lab: ControlLab):
+    """Only operators who can see the service get the warning, and its suggested fix works."""
     check = HealthDraft(command=("/bin/check",))
     await create_legacy_service(lab, 70, 70, health=check, labels={"team": "blue"})
     await lab.join("n1")

@@ -31,8 +31,8 @@ async def test_uid_conflict_is_reported_before_placement_runs(lab: ControlLab) -
     assert lab.services.inspect(AUDITOR, "second")["waiting"] == ""
 
 
-async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: ControlLab) -> None:
-    """The reason always names the first problem that an operator must fix."""
+async def test_unplaceable_service_reports_which_placement_condition_fails(lab: ControlLab) -> None:
+    """If several conditions fail, the one that an operator must fix first is reported."""
 
     def waiting() -> str:
         return str(lab.services.inspect(AUDITOR, "web")["waiting"]).partition(": ")[2]
@@ -59,7 +59,7 @@ async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: C
 
 @pytest.mark.threat("T-67")
 async def test_other_unplaceable_services_do_not_slow_service_inspect(lab: ControlLab) -> None:
-    """Each other service may cost a few executed lines, but no scan of all nodes."""
+    """Inspecting one service must not scan all nodes for every other service that lacks a node."""
     for number in range(10):
         await lab.join(f"n{number}")
     await lab.create_service("mine", uid=21_001)

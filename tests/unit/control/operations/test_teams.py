@@ -1,6 +1,7 @@
-"""Teams: what a member may do with what others have, and how rights are taken away.
+"""Tests what team members may do with other teams' objects, and how rights are withdrawn.
 
-Ann controls what is labelled team=blue and may use, but not change, what is labelled env=shared.
+The member Ann controls objects labelled team=blue. She may use, but not change, those labelled
+env=shared.
 """
 
 from typing import Any
@@ -35,7 +36,7 @@ async def team(lab: ControlLab) -> TeamLab:
 
 
 @pytest.mark.threat("T-101")
-async def test_use_grant_allows_viewing_a_secret_but_not_changing_it(team: TeamLab) -> None:
+async def test_permission_to_use_a_secret_allows_viewing_but_not_changing_it(team: TeamLab) -> None:
     lab, ann = team.lab, team.get_principal("ann")
     assert [row["name"] for row in lab.secrets.list(ann).entries] == ["blue-db", "shared-db"]
     assert lab.secrets.inspect(ann, "shared-db")["name"] == "shared-db"
@@ -102,7 +103,7 @@ async def test_member_can_attach_only_secrets_that_they_may_use(team: TeamLab) -
 
 
 @pytest.mark.threat("T-102")
-async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services(team: TeamLab):
+async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services_flag(team: TeamLab):
     lab = team.lab
     await lab.services.create(
         lab.context(team.get_principal("ann")), build_service_draft("web", "shared-db", labels=BLUE)
@@ -126,8 +127,12 @@ async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services(t
 
 
 @pytest.mark.threat("T-102")
-async def test_removing_member_whose_service_spans_two_teams_needs_keep_services(team: TeamLab):
-    """The service could get the secret only because its author was in both teams."""
+async def test_removing_member_whose_service_spans_two_teams_needs_keep_services_flag(
+    team: TeamLab,
+):
+    """A member of two teams can attach one team's secret to the other's service. Once that member
+    leaves, keeping this access needs confirmation.
+    """
     lab = team.lab
     reds = TeamDraft(name="reds", members={"ann": "use"}, grants={"team=red": "control"})
     await team.teams.create(lab.context(), reds)
@@ -181,8 +186,12 @@ async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamL
 
 
 @pytest.mark.threat("T-101")
-async def test_demoted_member_cannot_write_and_removal_ends_membership(team: TeamLab) -> None:
-    """The write uses a stale principal. A new operator with the same name inherits no team."""
+async def test_demoted_member_cannot_write_and_removed_operator_loses_team_membership(
+    team: TeamLab,
+):
+    """A demotion also stops requests that were authenticated before it. A new operator who reuses a
+    removed one's name inherits no team.
+    """
     lab, ann = team.lab, team.get_principal("ann")
     await team.update_team(members={"ann": "view"})
     with pytest.raises(Unauthenticated):
@@ -195,7 +204,7 @@ async def test_demoted_member_cannot_write_and_removal_ends_membership(team: Tea
 
 @pytest.mark.threat("T-101")
 async def test_lagging_manager_cannot_write_for_a_former_team_member(team: TeamLab) -> None:
-    """The transaction checks the team's record, so a stale view cannot authorise it."""
+    """Each write checks the team's stored record, so a stale cache cannot authorise it."""
     context, shown = team.lab.context(team.get_principal("ann")), team.lab.view.teams.get("blues")
     assert shown is not None
     await team.update_team(members={"ann": "none"})

@@ -1,4 +1,4 @@
-"""Tests closed projects, and the access that a team retains after a grant is withdrawn."""
+"""Tests projects that are closed to outsiders, and what a team keeps after losing a grant."""
 
 import pytest
 
@@ -89,7 +89,9 @@ async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) ->
 @pytest.mark.control(
     "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
 )
-async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
+async def test_without_the_closed_project_check_an_outsider_can_use_up_a_projects_quota(
+    lab, monkeypatch
+):
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     with pytest.raises(PermissionDenied):
         await lab.secrets.create(build_context(lab, "ci"), "planted", SHOP | BLUE, VALUE)
@@ -164,7 +166,7 @@ async def test_grant_withdrawal_lists_objects_that_the_team_still_controls(lab: 
 @pytest.mark.control(
     "T-148", without="cluster/control/rules/rights/remaining_reach.py::find_remaining_reach"
 )
-async def test_without_the_remaining_access_report_a_team_keeps_a_secret_unnoticed(
+async def test_team_keeps_a_secret_unnoticed_if_grant_withdrawal_does_not_list_remaining_access(
     lab, monkeypatch
 ) -> None:
     await relabel_prod_objects(lab)

@@ -1,6 +1,7 @@
-"""A refusal that protects another team names its cause, and gives advice that works.
+"""If a request is refused to protect another team, the error says why and gives working advice.
 
-`DEPLOYER` (dan) belongs to team red. Team blues controls team=blue and may use env=shared.
+`DEPLOYER` (dan) belongs to team red. The team `blues` controls objects labelled team=blue, and may
+use those labelled env=shared.
 """
 
 import pytest
@@ -66,7 +67,7 @@ async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab
     assert "--secret-rm" not in refused.value.message
 
 
-async def test_refused_rollback_blames_the_previous_spec(lab, team):
+async def test_refused_service_rollback_gives_the_previous_spec_as_the_cause(lab, team):
     await lab.create_service("web", "red-db", labels=BLUE)
     ann = team.get_principal("ann")
     with pytest.raises(PermissionDenied, match=r"^the service holds a secret"):

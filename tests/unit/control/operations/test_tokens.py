@@ -58,7 +58,7 @@ def test_token_enforces_its_uses_expiry_node_name_and_networks(
         spend(build_token_record(**fields), 50.0, name, address)
 
 
-async def test_networks_are_checked_when_the_token_is_made(lab: ControlLab) -> None:
+async def test_join_tokens_allowed_networks_are_validated_at_creation(lab: ControlLab) -> None:
     for networks in (["10.0.0.1/8"], ["somewhere"], ["10.0.0.0/8"] * 17):
         with pytest.raises(InvalidRequest):
             await lab.create_token(networks=networks)
@@ -112,7 +112,7 @@ async def test_token_lifetime_and_uses_are_accepted_up_to_their_limits(lab, role
         await lab.create_token(role, name="no/name")
 
 
-async def test_single_manager_engine_refuses_manager_tokens(lab):
+async def test_manager_join_token_is_refused_if_the_storage_engine_supports_only_one_manager(lab):
     lab.tokens = Tokens(lab.requests, lab.entropy, admits_managers=False)
     await lab.create_token()
     with pytest.raises(Conflict):
@@ -130,7 +130,7 @@ async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
     assert lab.tokens.list(AUDITOR)["tokens"] == []
 
 
-async def test_reserving_token_is_for_workers_and_names_services_that_have_its_label(lab):
+async def test_join_token_that_reserves_nodes_for_a_label_lists_the_services_with_that_label(lab):
     await lab.create_service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)
@@ -141,7 +141,7 @@ async def test_reserving_token_is_for_workers_and_names_services_that_have_its_l
         await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
-async def test_audit_names_the_labels_that_a_token_reserves(lab):
+async def test_audit_lists_the_labels_for_which_a_join_token_reserves_nodes(lab):
     await lab.create_token()
     await lab.create_token(reserved_for=["zone=pci"])
     details = set()

@@ -1,4 +1,4 @@
-"""An upgrade is finished once every manager reads the newest format, and not before."""
+"""A cluster upgrade can be finished only once every manager supports the newest store format."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -84,7 +84,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
+async def test_store_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
@@ -98,8 +98,8 @@ async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
     require_format(lab.view, FORMAT_3, "a feature of format 3")
 
 
-def test_no_feature_is_gated_by_the_newest_format() -> None:
-    """Such a gate would disable the feature as soon as a later format exists."""
+def test_no_feature_check_compares_against_whichever_store_format_is_newest() -> None:
+    """A feature that needs "the newest format" would stop working once a format is added."""
     root = Path(strongroom.cluster.__file__).parent
     users = {
         str(path.relative_to(root))
@@ -118,7 +118,7 @@ def test_no_feature_is_gated_by_the_newest_format() -> None:
 
 
 @pytest.mark.parametrize("sign", ["m2", "m2 2", ""], ids=["runs 0.1.0", "runs 0.2.0", "is down"])
-async def test_outdated_or_down_manager_blocks_upgrade_finish(
+async def test_outdated_or_down_manager_blocks_finishing_an_upgrade(
     lab: ControlLab, stores: StoreFixture, sign: str
 ) -> None:
     await lab.write(
@@ -135,7 +135,7 @@ async def test_outdated_or_down_manager_blocks_upgrade_finish(
     assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_removed_manager_does_not_block_upgrade_finish(lab: ControlLab) -> None:
+async def test_removed_manager_does_not_block_finishing_an_upgrade(lab: ControlLab) -> None:
     await lab.write(
         ManagerRecord(
             id="m2", name="second", state=ManagerState.REMOVED, api_address="a:1",
@@ -157,21 +157,25 @@ async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, store
     assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_a_token_for_drained_nodes_waits_until_an_upgrade_is_finished(lab: ControlLab):
+async def test_join_token_for_drained_nodes_is_refused_until_a_cluster_upgrade_is_finished(
+    lab: ControlLab,
+):
     """A manager of 0.1.0 would drop the `drained` field, and give the token's nodes secrets."""
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await lab.create_token(drained=True)
     await lab.create_token()
 
 
-async def test_a_rotation_of_the_root_key_waits_until_an_upgrade_is_finished(lab: ControlLab):
-    """A manager of 0.1.0 could not read a seal file with two root keys."""
+async def test_root_key_rotation_is_refused_until_a_cluster_upgrade_is_finished(lab: ControlLab):
+    """A rotation puts two root keys in a manager's key file, which release 0.1.0 cannot read."""
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await RootKey(lab.requests).rotate(lab.context(), again=False)
 
 
-async def test_role_backup_and_recovery_keys_wait_until_an_upgrade_is_finished(lab: ControlLab):
-    """Release 0.1.0 could not read the role, and would drop the key."""
+async def test_backup_role_and_recovery_keys_are_refused_until_a_cluster_upgrade_is_finished(
+    lab: ControlLab,
+):
+    """A manager of release 0.1.0 could not read the role `backup`, and would drop recovery keys."""
     with pytest.raises(Conflict, match="the role `backup` needs the upgrade"):
         await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     key = RecoveryKey.generate(lab.entropy)

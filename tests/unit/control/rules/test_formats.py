@@ -101,7 +101,7 @@ async def create_project(lab: ControlLab, **limits: object) -> None:
 
 
 async def record_backup_status(lab: ControlLab) -> None:
-    """Call `record_status`, and raise the refusal that it would only log."""
+    """Record a backup's status, and raise the store format error that is normally only logged."""
     refusals = []
 
     async def admit(*arguments: object) -> None:
@@ -117,7 +117,9 @@ async def record_backup_status(lab: ControlLab) -> None:
 
 
 async def back_up_by_schedule(lab: ControlLab) -> None:
-    """Run a scheduled backup without `attempt`, whose own refusal would hide this one."""
+    """Run a scheduled backup directly, since the format check in its wrapper `attempt` would fail
+    before the check under test.
+    """
     schedule = Schedule(60.0, Path("unused"), 1, (), "first", Path("unused"))
     backups = ScheduledBackups(schedule, None, lab.requests, lab.holder().principal, MANAGER)
     await backups._back_up(schedule)

@@ -69,7 +69,7 @@ CHECKS, CANNOT_CHECK, UNKNOWN = AgentFacts(True), AgentFacts(False), AgentFacts(
 
 
 def build_view(*changed: Record, damaged: Record | None = None) -> View:
-    """Return a view with one node, secret, service and task, plus the `changed` records."""
+    """Return a store view with one node, secret, service and task, plus the `changed` records."""
     records = View(str.encode, lambda _kind, record_id: record_id.encode())
     for record in (NODE, DB, WEB, TASK, *changed):
         records.put(Stored(record, 1, 1))
@@ -79,9 +79,11 @@ def build_view(*changed: Record, damaged: Record | None = None) -> View:
 
 
 def get_outcomes(records: View, agent: AgentFacts = UNKNOWN) -> str:
-    """Return one letter per `Path`: the node is given (G), keeps (K) or loses (L) its files.
+    """Return one letter for each code path that checks the delivery rules: the node is given (G),
+    keeps (K) or loses (L) its files.
 
-    The order is placement, session, issue, certificate, report.
+    The paths are, in order: task placement, agent session, single-secret request, certificate
+    request, report.
     """
     refusals = (find_refusals(records, path, "n1", agent).get("w1") for path in Path)
     return "".join(
@@ -128,12 +130,12 @@ CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_delivery_rule_has_the_expected_outcome_on_each_path(case: str) -> None:
+def test_each_delivery_rule_gives_keeps_or_removes_files_as_listed_for_each_code_path(case: str):
     records, agent, expected = CASES[case]
     assert get_outcomes(records(), agent) == expected
 
 
-def test_policy_of_a_secret_does_not_apply_to_a_config_of_its_name() -> None:
+def test_signing_policy_of_a_secret_does_not_apply_to_a_config_with_the_same_name() -> None:
     config = SecretReference("c1", "db", "db", config=True)
     web = replace(WEB, spec=replace(SPEC, references=(config,)))
     assert get_outcomes(build_view(ON_DB, web), CANNOT_CHECK) == "GGGGG"
@@ -151,7 +153,7 @@ def test_agent_that_checks_images_is_always_assumed_to_hold_its_files() -> None:
     assert AgentFacts(True, present=set()).may_hold("w1")
 
 
-def test_signing_policy_applies_to_damaged_service_by_its_last_sent_name() -> None:
+def test_signing_policy_of_a_service_with_a_damaged_record_is_found_by_its_last_known_name():
     sent = {"w1": ServiceAssignment("w1", "web", 1, 1, 1, ())}
     assert get_outcomes(build_view(ON_WEB, damaged=WEB), AgentFacts(False, sent=sent)) == "LLLLL"
 
@@ -159,7 +161,7 @@ def test_signing_policy_applies_to_damaged_service_by_its_last_sent_name() -> No
 @pytest.mark.parametrize(
     ("policies", "agent"), [((ON_WEB,), CANNOT_CHECK), ((), AgentFacts(False, {"web"}))]
 )
-def test_only_the_issue_paths_refusal_advises_using_a_volume(policies, agent) -> None:
+def test_refusal_advises_using_a_volume_only_when_a_secret_is_requested_directly(policies, agent):
     reasons = {
         path: find_refusals(build_view(*policies), path, "n1", agent)["w1"].reason for path in Path
     }
@@ -176,7 +178,7 @@ def test_node_without_a_record_loses_its_files_but_is_still_reported() -> None:
     assert find_refusals(records, Path.SESSION, "n1", tasks=[other]).keys() == {"w2"}
 
 
-def test_ended_task_is_checked_only_if_passed_explicitly() -> None:
+def test_delivery_rules_consider_an_ended_task_only_if_the_caller_passes_it() -> None:
     ended = replace(TASK, state=TaskState.SHUTDOWN)
     records = build_view(EVICTED, ended)
     assert delivery.running_tasks(records, "n1") == []
@@ -187,7 +189,9 @@ def test_ended_task_is_checked_only_if_passed_explicitly() -> None:
 @pytest.mark.parametrize(
     ("node", "keeps_files"), [(NODE, None), (RESERVED, None), (EVICTED, False), (WAITING, True)]
 )
-def test_whole_node_is_refused_only_if_evicted_or_awaiting_admission(node, keeps_files) -> None:
+def test_node_is_denied_all_files_only_if_evicted_or_not_yet_readmitted_after_a_restore(
+    node, keeps_files
+):
     refusal = delivery.find_node_refusal(build_view(node), Path.SESSION, "n1")
     assert (refusal and refusal.keeps_files) is keeps_files
     assert delivery.find_node_refusal(build_view(node), Path.REPORT, "n1") is None
@@ -224,17 +228,17 @@ def test_placement_chooses_only_among_the_nodes_that_it_was_given() -> None:
     assert delivery.select_nodes(Needs(confined=[DB], has_policy=True), pool, set()) == set()
 
 
-def test_placement_keeps_the_task_of_a_node_that_awaits_admission() -> None:
+def test_placement_keeps_the_task_of_a_node_not_yet_readmitted_after_a_restore() -> None:
     assert delivery.explain_unplaceable(Needs(), WAITING) == ""
 
 
-def test_old_specs_confinement_applies_only_to_tasks_not_yet_updated() -> None:
+def test_node_restriction_of_an_old_specs_secret_applies_only_to_tasks_not_yet_updated() -> None:
     records = build_view(CONFINED, WITHOUT_DB, HOLDS_DB)
     assert delivery.needs_of(records, WITHOUT_DB, TASK).confined == [CONFINED]
     assert delivery.needs_of(records, WITHOUT_DB).confined == []
 
 
-def test_only_a_service_that_needs_a_damaged_record_is_frozen() -> None:
+def test_damaged_record_freezes_the_files_only_of_services_that_need_it() -> None:
     assert delivery.is_service_frozen(build_view(damaged=DB), "w1")
     assert not delivery.is_service_frozen(build_view(damaged=build_secret_record("other", 1)), "w1")
     assert not delivery.is_service_frozen(build_view(), "w1")

@@ -1,4 +1,6 @@
-"""Exposure reports are truncated to `max_bytes`, but keep the rows that an eviction needs."""
+"""Reports of which nodes received which secrets are truncated to `max_bytes`, but keep the rows
+needed to evict a node.
+"""
 
 import msgspec
 import pytest
@@ -18,7 +20,7 @@ HELD, OWED, WIPED = 5, 6, 7
 
 @pytest.fixture
 async def lab(stores: StoreFixture) -> DispatchLab:
-    """Node n1 had versions 1 to 99 of db, and before them two other secrets."""
+    """A cluster whose node `n1` received two other secrets, and then versions 1 to 99 of `db`."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     node, ids = (await lab.join("n1"), "n1"), {"removed": "r" * 26}
@@ -41,7 +43,7 @@ async def lab(stores: StoreFixture) -> DispatchLab:
     return lab
 
 
-async def test_response_is_shortened_only_if_it_does_not_fit(lab: DispatchLab) -> None:
+async def test_delivery_report_is_truncated_only_if_it_exceeds_the_size_limit(lab: DispatchLab):
     for read in (
         lambda **limit: lab.exposure.of_node(AUDITOR, "n1", **limit),
         lambda **limit: lab.exposure.where(AUDITOR, "db", **limit),
@@ -57,7 +59,9 @@ async def test_response_is_shortened_only_if_it_does_not_fit(lab: DispatchLab) -
             assert limit - 1_000 < json_size(short) <= limit
 
 
-async def test_truncated_exposure_keeps_every_secret_and_possibly_valid_version(lab: DispatchLab):
+async def test_truncated_node_exposure_report_still_lists_every_version_that_may_be_valid(
+    lab: DispatchLab,
+):
     whole, short = (lab.exposure.of_node(AUDITOR, "n1", max_bytes=limit) for limit in (None, 0))
     assert [(row["secret"], row["version"]) for row in short["receipts"]] == [
         *(("db", number) for number in (WIPED, OWED, HELD, 1)),
@@ -68,7 +72,7 @@ async def test_truncated_exposure_keeps_every_secret_and_possibly_valid_version(
     assert {**short, "receipts": []} == {**whole, "receipts": []}
 
 
-async def test_truncated_secret_where_prefers_held_versions_to_newer_ones(
+async def test_truncated_delivery_report_prefers_versions_still_on_nodes_to_newer_ones(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposure, "ROWS", 3)

@@ -70,7 +70,7 @@ async def node(stores):
     return await Node().start(lab)
 
 
-async def test_version_without_a_receipt_proves_lost_writes_even_after_idle_time(node):
+async def test_version_on_a_node_without_a_delivery_receipt_proves_that_the_store_lost_writes(node):
     node.lab.clock.advance(2 * RECEIPT_RETENTION_S)
     await node.record_heartbeat()
     await node.lab.set_node_state(node.id, NodeState.READY)
@@ -80,7 +80,9 @@ async def test_version_without_a_receipt_proves_lost_writes_even_after_idle_time
 
 
 @pytest.mark.parametrize("was_off", [False, True])
-async def test_receipt_swept_while_node_was_offline_is_not_a_lost_write(node, was_off):
+async def test_delivery_receipt_that_expired_while_its_node_was_offline_is_not_a_lost_write(
+    node, was_off
+):
     await node.record_heartbeat()
     await node.remove_its_secret()
     assert node.find_loss_by_files(node.key) is None
@@ -118,7 +120,9 @@ async def test_files_from_before_a_node_rejoined_do_not_prove_lost_writes(node):
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_restore_or_migration_is_not_a_lost_write_but_a_later_revert_is(node, is_migration):
+async def test_reverted_store_counts_as_lost_writes_but_a_restore_or_migration_does_not(
+    node, is_migration
+):
     await begin_incarnation(node.lab, is_restore=not is_migration, is_complete=is_migration)
     await admit(node.lab, node.id)
     assert node.find_loss_by_files(node.key, UNKNOWN) is None
@@ -131,7 +135,7 @@ async def test_restore_or_migration_is_not_a_lost_write_but_a_later_revert_is(no
     assert node.find_loss_by_files(VersionKey(node.key.secret_id, next_one)) == "version"
 
 
-async def test_node_that_saw_a_later_incarnation_does_not_prove_lost_writes(node):
+async def test_revision_from_a_later_restore_of_the_store_does_not_prove_lost_writes(node):
     node.seen = RevisionPair(node.seen.counter + 1, "d" * 26, 1)
     assert node.find_loss_by_files(UNKNOWN) is None
 

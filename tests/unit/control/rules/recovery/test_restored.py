@@ -1,4 +1,4 @@
-"""After a restore, tasks, rollouts, versions and credentials wait for the nodes."""
+"""After a backup is restored, no task is moved and no password changed until the nodes are back."""
 
 import pytest
 
@@ -16,7 +16,9 @@ from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 
-async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: ControlLab) -> None:
+async def test_after_a_restore_a_node_keeps_its_tasks_until_a_minute_after_it_is_readmitted(
+    lab: ControlLab,
+):
     late = await lab.join("late")
     await lab.create_service("web")
     await lab.run_rounds(lab.duty())
@@ -39,7 +41,7 @@ async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: Cont
     assert not restored.has_awaited_nodes(lab.view)
 
 
-async def test_restored_rollout_keeps_running_while_its_nodes_await_admission(lab: ControlLab):
+async def test_restored_rollout_keeps_running_while_its_nodes_await_readmission(lab: ControlLab):
     fleet = Fleet(lab)
     await fleet.set_up()
     rollout = await fleet.rotate()
@@ -55,7 +57,9 @@ async def test_restored_rollout_keeps_running_while_its_nodes_await_admission(la
 
 
 async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
-    """Restore during an overlap, replace the node, migrate, request a rotation, and wait."""
+    """Rehearse a restore while two passwords are valid: restore, replace the node, migrate the
+    store, request a rotation, and wait.
+    """
     rotating = RotationLab(lab)
     await rotating.initialise()
     await rotate_with_overlap(rotating)
@@ -74,7 +78,7 @@ async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
 
 
 @pytest.mark.threat("T-135")
-async def test_restore_drill_changes_no_password_at_the_third_party(lab: ControlLab) -> None:
+async def test_rehearsing_a_restore_changes_no_password_in_the_external_system(lab: ControlLab):
     rotating, accepted = await run_restore_drill(lab)
     assert rotating.party.accepted == accepted
     assert not restored.may_resume(lab.view)
@@ -84,7 +88,7 @@ async def test_restore_drill_changes_no_password_at_the_third_party(lab: Control
 
 
 @pytest.mark.control("T-135", without="cluster/control/rules/recovery/restored.py::is_paused")
-async def test_without_the_rotation_pause_a_restore_drill_revokes_passwords(
+async def test_rehearsing_a_restore_revokes_passwords_if_rotations_are_not_paused(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rotating, accepted = await run_restore_drill(lab)
@@ -95,7 +99,7 @@ async def test_without_the_rotation_pause_a_restore_drill_revokes_passwords(
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_overlap_and_schedule_wait_for_nodes_after_restore_or_recovery(
+async def test_revocation_and_scheduled_rotation_wait_for_nodes_after_restore_or_recovery(
     lab: ControlLab, is_restore: bool
 ) -> None:
     rotating = RotationLab(lab)

@@ -49,7 +49,7 @@ def authenticate(lab, serial="aa"):
 
 
 @pytest.mark.threat("T-136")
-async def test_operator_needs_admission_after_each_quorum_recovery(lab):
+async def test_operator_must_be_approved_again_after_each_quorum_recovery(lab):
     for _ in range(2):
         await suspend(lab)
         with pytest.raises(Unauthenticated, match="you wait for admission"):

@@ -1,4 +1,6 @@
-"""Suspended memberships and keys are admitted or discarded alike in store formats 2 and 3."""
+"""Team memberships and keys that a restore has suspended can be approved or discarded, in both
+store format 2 and 3.
+"""
 
 import dataclasses
 
@@ -93,7 +95,7 @@ def get_active_rights(lab):
 @pytest.mark.threat("T-136")
 @pytest.mark.parametrize("admits", [True, False])
 @pytest.mark.parametrize("is_suspended_again", [True, False])
-async def test_suspended_right_is_inactive_until_admitted_or_discarded(
+async def test_access_right_suspended_by_a_restore_has_no_effect_unless_it_is_approved(
     lab, admits, is_suspended_again
 ):
     if is_suspended_again:
@@ -129,7 +131,7 @@ async def test_recreated_team_inherits_no_suspended_rights(lab):
     assert list_waiting_rights(lab) == KEYS
 
 
-async def test_secret_access_lists_suspended_members_as_awaiting_admission(lab):
+async def test_secret_access_report_lists_suspended_members_as_awaiting_approval(lab):
     await lab.create_secret("db", team="red")
     assert "bob" in {
         way["name"]
@@ -151,7 +153,9 @@ async def test_suspended_keys_keep_their_names_and_count_toward_the_limit(lab):
 
 @only_parked
 async def test_suspended_right_overwritten_by_an_older_release_is_not_listed(lab):
-    """An older release changes teams and keys without updating the suspended rights."""
+    """An older release edits teams and keys without updating the list of suspended rights, so that
+    list can have stale entries.
+    """
     team, cluster = lab.view.teams["Red"].record, lab.store.cluster
     await lab.write(replace(team, created_at=team.created_at + 1))
     assert list_waiting_rights(lab) == KEYS

@@ -1,4 +1,4 @@
-"""An agent's text about one team's service is not shown to another team that shares a secret."""
+"""An agent's error message about a service is hidden from other teams that share its secret."""
 
 import dataclasses
 
@@ -37,7 +37,7 @@ CASES = {
 
 
 async def fail_rotation(lab, settings, report):
-    """Rotate blue's secret while red's service reports a failure. Return the rollout's id."""
+    """Rotate team blue's secret while team red's service fails. Return the rollout's id."""
     await add_teams(lab)
     await lab.create_secret("db", **BLUE)
     node = await lab.join("n1")
@@ -91,7 +91,9 @@ async def test_agents_error_text_is_shown_only_to_operators_who_see_the_service(
 
 
 @pytest.mark.control("T-207", without="cluster/control/rules/rollouts/visibility.py::hide_error")
-async def test_without_hiding_a_rollout_names_the_other_teams_objects(lab, monkeypatch):
+async def test_without_redaction_a_rollout_reveals_the_names_of_another_teams_objects(
+    lab, monkeypatch
+):
     rollout_id = await fail_rotation(lab, *CASES["files, paused"])
     blue = lab.principal(Kind.OPERATOR, "ann", "1")
     assert CANARY not in read_rollouts(lab, blue, rollout_id)
@@ -123,5 +125,5 @@ OVERRULE = describe_overruling("db")
         (f"trial on n1: a; {CANARY} on {CANARY}: b", f"trial on n1: {HIDDEN}"),
     ],
 )
-def test_hiding_agent_errors_keeps_the_managers_text_in_a_rollouts_reason(stored, shown):
+def test_redacting_a_rollouts_failure_reason_keeps_the_part_that_the_manager_wrote(stored, shown):
     assert visibility.hide_errors_in(stored, {"pay"}, "n1|n2") == shown

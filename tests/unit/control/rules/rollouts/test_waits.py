@@ -50,7 +50,9 @@ async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -
     assert progress["nodes_down"] == [name]
 
 
-async def test_staged_rollout_reports_waiting_for_monitoring_and_delay(fleet: Fleet) -> None:
+async def test_staged_rollout_reports_when_it_waits_for_its_monitoring_period_or_group_delay(
+    fleet: Fleet,
+):
     await fleet.set_up(UpdateDraft(parallelism=1, monitor_s=10.0, delay_s=60.0))
     rollout = await fleet.rotate()
     assert inspect_rollout(fleet.lab, rollout)["waiting"].startswith(
@@ -69,7 +71,7 @@ async def test_staged_rollout_reports_waiting_for_monitoring_and_delay(fleet: Fl
 
 
 async def test_rollout_progress_distinguishes_rollback_from_rotation(fleet: Fleet) -> None:
-    """The rollback undoes an unfinished rotation first, and then a finished one."""
+    """This holds whether or not the rotation that is rolled back had finished."""
     await fleet.set_up()
     for finishes in (False, True):
         rotation = await fleet.rotate()

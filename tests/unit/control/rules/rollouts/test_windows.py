@@ -41,7 +41,7 @@ RUNS, ROUNDS = 60, 40
 
 
 class RandomRollout:
-    """A view with one rollout, in which records change at random."""
+    """An in-memory store view with one rollout, whose records change at random."""
 
     def __init__(self, draw):
         self.draw, self.now_s, self.changed = draw, 10.0, Changed()

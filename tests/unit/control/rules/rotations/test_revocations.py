@@ -1,4 +1,6 @@
-"""A revocation stays pending until its hook runs, or a version with the same value takes over."""
+"""A password's revocation stays pending until a hook performs it, or until a newer version reuses
+the password.
+"""
 
 import msgspec
 import pytest
@@ -14,8 +16,8 @@ OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
     ("hook", "remaining"),
     [("present", {("former", "b")}), ("former", {("present", "a"), ("former", "b")})],
 )
-def test_reused_value_keeps_a_pending_revocation_only_for_a_former_hook(hook, remaining) -> None:
-    """The current hook revokes the value later, together with the version that has it now."""
+def test_reusing_a_password_cancels_its_pending_revocation_except_by_a_former_hook(hook, remaining):
+    """The secret's current hook revokes the password later, with the version that reuses it."""
     schedule = RotationSchedule(0.0, "password", hook="present")
     before = msgspec.structs.replace(
         build_secret_record("db", 1, 2), schedule=schedule, revocations=OWED

@@ -1,4 +1,4 @@
-"""Store format 2 cannot list pending revocations, so they are found after the upgrade."""
+"""Store format 2 does not record pending revocations, so they are derived after an upgrade."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -48,7 +48,7 @@ async def unpin(old: RotationLab) -> None:
 
 
 @pytest.mark.parametrize("rotations", [1, 2])
-async def test_pinned_password_is_revoked_when_unpinned_after_the_upgrade(
+async def test_pinned_password_is_revoked_when_unpinned_after_a_cluster_upgrade(
     old: RotationLab, rotations: int
 ) -> None:
     for _ in range(rotations):
@@ -65,7 +65,7 @@ async def test_pinned_password_is_revoked_when_unpinned_after_the_upgrade(
     assert old.rotation.error == ""
 
 
-async def test_password_unpinned_before_the_upgrade_is_revoked_after_it(old: RotationLab) -> None:
+async def test_password_unpinned_before_a_cluster_upgrade_is_revoked_after_it(old: RotationLab):
     await rotate(old)
     await unpin(old)
     assert b"first" in old.party.accepted
@@ -91,7 +91,7 @@ async def test_abandoned_revocation_is_not_listed_again(old: RotationLab) -> Non
     assert old.inspect_rotation()["revocations"] == []
 
 
-async def test_newly_added_hook_need_not_revoke_earlier_versions(old: RotationLab) -> None:
+async def test_newly_added_rotation_hook_need_not_revoke_earlier_versions(old: RotationLab) -> None:
     await old.scheduled.set_schedule(old.control.context(), "db", ScheduleDraft(hook=""))
     await rotate(old)
     await upgrade(old)

@@ -1,4 +1,4 @@
-"""Generated values: their alphabets, their strength, and formats around them."""
+"""Tests generated secret values: their alphabets, their strength, and custom value formats."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.fakes.entropy import SeededEntropy
 
 
-def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:
+def test_generated_password_has_only_characters_that_need_no_quoting(seed: int) -> None:
     value = recipe("password", 4096).make(SeededEntropy(seed)).reveal().decode()
     assert len(value) == 4096
     assert set(value) <= set("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_")
@@ -66,7 +66,7 @@ def test_ed25519_key_is_pkcs8(seed: int) -> None:
 @pytest.mark.parametrize(
     ("kind", "length"), [("password", 32), ("hex", 64), ("rsa", 3072), ("ed25519", 0)]
 )
-def test_length_has_a_default(kind: str, length: int) -> None:
+def test_generator_uses_a_default_length_if_none_is_given(kind: str, length: int) -> None:
     assert recipe(kind).length == length
 
 
@@ -97,7 +97,7 @@ def test_unknown_generator_or_invalid_length_is_refused(kind: str, length: int) 
 
 @dataclass(frozen=True)
 class BlockingRecipe(Recipe):
-    """A recipe that blocks until `may_end` is set. `begun` counts the calls of each caller."""
+    """A value generator that blocks until `may_end` is set. `begun` counts each caller's calls."""
 
     begun: Counter[str] = field(default_factory=Counter)
     may_end: threading.Event = field(default_factory=threading.Event)
@@ -147,7 +147,7 @@ def test_format_keeps_literal_text_and_fills_each_random_part_separately(seed: i
 
 
 @pytest.mark.parametrize(("letter", "size"), [("a", 32), ("b", 64), ("h", 16)])
-def test_every_character_of_an_alphabet_is_drawn(letter: str, size: int, seed: int) -> None:
+def test_generator_uses_every_character_of_its_alphabet(letter: str, size: int, seed: int) -> None:
     assert len(set(generate_text(f"{{{letter}:4096}}", seed))) == size
 
 
@@ -178,7 +178,7 @@ def test_weak_or_malformed_formats_are_refused_with_the_reason(text: str, reason
         recipe(text)
 
 
-def test_a_format_takes_no_length() -> None:
+def test_custom_value_format_cannot_be_combined_with_a_length_option() -> None:
     with pytest.raises(InvalidRequest, match="leave length out"):
         recipe("{b:32}", 32)
 

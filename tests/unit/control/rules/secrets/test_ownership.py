@@ -110,7 +110,7 @@ async def test_owner_sees_that_another_teams_service_rolled_back_the_rotation(sh
     assert shared.inspect_rollout()["state"] == "finished"
 
 
-async def test_owner_decides_advice_is_not_shown_to_the_other_team(shared):
+async def test_advice_to_set_the_owner_decides_option_is_hidden_from_non_owners(shared):
     await shared.set_up()
     await shared.rotate()
     grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
@@ -119,7 +119,7 @@ async def test_owner_decides_advice_is_not_shown_to_the_other_team(shared):
     assert shown["reason"] == "trial on n1: unhealthy"
 
 
-async def test_owner_decides_lets_a_rollout_paused_by_another_team_finish(shared):
+async def test_owner_decides_option_lets_a_rollout_paused_by_another_team_finish(shared):
     await shared.set_up(UpdateDraft())
     await shared.rotate()
     assert shared.inspect_rollout()["state"] == "paused"
@@ -134,7 +134,7 @@ async def test_owner_decides_lets_a_rollout_paused_by_another_team_finish(shared
 @pytest.mark.threat("T-150")
 @pytest.mark.parametrize("protect", [let_owner_decide, expose])
 @pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
-async def test_other_teams_service_cannot_stop_owner_decided_or_exposed_rotation(
+async def test_other_team_cannot_stop_rotation_if_secret_is_leaked_or_has_owner_decides_option(
     shared, protect, blue
 ):
     slow = UpdateDraft(on_failure=FailureAction.ROLLBACK, parallelism=1, delay_s=3600)
@@ -159,7 +159,7 @@ async def test_without_the_ownership_check_another_team_rolls_back_the_rotation(
     assert shared.inspect_rollout()["version"] == 3
 
 
-async def test_owner_decides_can_be_turned_off(shared):
+async def test_owner_decides_option_can_be_turned_off(shared):
     await shared.set_up()
     await let_owner_decide(shared.lab)
     await let_owner_decide(shared.lab, decides=False)
@@ -195,7 +195,7 @@ async def test_owners_services_are_updated_first_and_can_still_cause_a_rollback(
     ("labels", "is_foreign"),
     [(BLUE, False), (RED, True), ({}, False), ({**RED, "env": "all"}, True), ({"ci": "x"}, True)],
 )
-async def test_extra_label_does_not_make_another_teams_service_count_as_owners(
+async def test_extra_label_does_not_make_another_teams_service_belong_to_the_secrets_owner(
     lab, labels, is_foreign
 ):
     await add_teams(lab)
@@ -211,7 +211,7 @@ async def test_extra_label_does_not_make_another_teams_service_count_as_owners(
 
 
 @pytest.mark.threat("T-151")
-async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
+async def test_rollback_to_a_compromised_version_is_possible_manually_but_never_automatic(shared):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
     shared.failing = {"pay"}
     await expose(shared.lab)
@@ -229,7 +229,9 @@ async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
 @pytest.mark.control(
     "T-151", without="cluster/control/rules/rollouts/rollbacks.py::_restores_exposed"
 )
-async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
+async def test_without_the_compromise_check_automatic_rollback_restores_a_stolen_value(
+    shared, monkeypatch
+):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
     shared.failing = {"pay"}
     await expose(shared.lab)
@@ -241,7 +243,7 @@ async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
     assert shared.get_versions()[0] == 1
 
 
-async def test_failed_update_does_not_return_to_an_exposed_secret(fleet):
+async def test_failed_service_update_does_not_roll_back_to_a_compromised_secret(fleet):
     await fleet.set_up()
     lab = fleet.lab
     await lab.create_secret("other")
@@ -266,7 +268,7 @@ async def hooked(lab):
 
 
 @pytest.mark.parametrize(("is_exposed", "primary"), [(False, 1), (True, 2)])
-async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
+async def test_unconfirmed_rotation_does_not_roll_back_to_a_compromised_version(
     hooked, is_exposed, primary
 ):
     if is_exposed:
@@ -286,7 +288,9 @@ async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
 
 
 @pytest.mark.parametrize("protect", [None, let_owner_decide, expose])
-async def test_other_teams_pin_blocks_revocation_unless_owner_decides_or_exposed(hooked, protect):
+async def test_version_pinned_by_another_team_is_revoked_only_if_leaked_or_the_owner_overrides(
+    hooked, protect
+):
     lab = hooked.control
     pin = [ReferenceDraft(source="db", version=1)]
     await lab.create_service("trial", labels=RED, uid=21_001, references=pin)
@@ -303,7 +307,7 @@ def list_pin_findings(lab, team="red"):
     return [finding["why"] for finding in revoked_pins(lab.view, member)]
 
 
-async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
+async def test_team_is_warned_while_its_service_pins_a_revoked_secret_version(hooked):
     lab = hooked.control
     trial = {"labels": RED, "uid": 21_001}
     await lab.create_service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)

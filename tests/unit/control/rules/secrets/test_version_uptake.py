@@ -30,7 +30,9 @@ UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handl
 
 
 async def report(rotating, notice, after_s=0.0):
-    """Run the duties while the agent reports `notice` for every version except the first."""
+    """Run the background jobs while the agent gives `notice` as the reason why its program does not
+    use a rotated version yet.
+    """
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
     for _ in range(10):
@@ -85,7 +87,9 @@ async def test_revocation_waits_for_the_program_only_until_the_services_timeout(
 
 
 @pytest.mark.threat("T-198")
-async def test_wait_for_an_unproven_restart_times_out_despite_a_process_check(rotating):
+async def test_revocation_stops_waiting_for_an_unconfirmed_restart_even_with_a_health_check(
+    rotating,
+):
     await update_service(rotating, health=HealthDraft(process=True))
     await report(rotating, "")
     await rotate(rotating, UNPROVEN)
@@ -122,7 +126,9 @@ async def test_old_value_in_a_process_environment_does_not_delay_revocation(rota
     assert is_revoked(rotating)
 
 
-async def test_failed_notification_is_not_awaited_without_a_hook(rotating):
+async def test_rotation_without_a_hook_does_not_wait_for_a_program_that_could_not_be_notified(
+    rotating,
+):
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     await rotate(rotating, "no program handles SIGHUP")
     assert rotating.fetch_rotation.step == "done"
@@ -187,7 +193,9 @@ async def test_on_failure_option_decides_the_outcome_of_a_failed_restart(rotatin
     assert is_revoked(rotating) is True
 
 
-async def test_later_failure_is_not_blamed_on_a_rollout_that_awaits_a_node(rotating):
+async def test_program_failure_after_a_successful_update_does_not_fail_the_unfinished_rollout(
+    rotating,
+):
     lab = rotating.control
     other = await lab.join("n2")
     await update_service(rotating, global_=True)
@@ -198,7 +206,7 @@ async def test_later_failure_is_not_blamed_on_a_rollout_that_awaits_a_node(rotat
 
 
 @pytest.mark.threat("T-198")
-async def test_program_that_never_runs_keeps_no_password_valid_for_ever(rotating):
+async def test_old_password_is_eventually_revoked_even_if_the_program_never_runs(rotating):
     for _ in range(4):
         due_in_s = rotating.secret.schedule.next_at - rotating.control.clock.now_s()
         await report(rotating, RESTART_FAILED, after_s=due_in_s + 1)
@@ -208,7 +216,7 @@ async def test_program_that_never_runs_keeps_no_password_valid_for_ever(rotating
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("notice", [RESTARTING, RESTART_FAILED])
 @pytest.mark.parametrize("reason", ["urgent", "exposed", "owner decides"])
-async def test_restart_does_not_delay_urgent_exposed_or_owner_decided_revocation(
+async def test_revocation_waits_for_no_restart_if_urgent_leaked_or_forced_by_the_secrets_owner(
     rotating, notice, reason
 ):
     if reason == "exposed":

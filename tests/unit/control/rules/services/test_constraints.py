@@ -56,7 +56,7 @@ def test_every_constraint_must_hold() -> None:
     assert "node.name==n2" in unfit(NODE, constraints)
 
 
-def test_preferences_are_kept_in_their_order() -> None:
+def test_placement_preferences_keep_their_order() -> None:
     texts = ("spread=node.labels.zone", "spread=node.labels.rack-1/x")
     assert check_preferences(texts) == texts
 
@@ -87,7 +87,9 @@ def test_duplicate_or_too_many_placement_preferences_are_refused() -> None:
     assert len(check_preferences(many[:-1])) == MAX_PREFERENCES
 
 
-async def test_service_shows_and_follows_its_preferences(lab: ControlLab) -> None:
+async def test_service_is_placed_according_to_its_placement_preferences_and_shows_them(
+    lab: ControlLab,
+):
     for name, zone in (("n1", "a"), ("n2", "a"), ("n3", "b")):
         await lab.join(name)
         await lab.nodes.update(lab.context(), name, NodeChange(add_labels={"zone": zone}))

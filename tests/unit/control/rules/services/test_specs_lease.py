@@ -20,7 +20,7 @@ def test_lease_outside_its_limits_is_refused(lease_s: float) -> None:
         checked_lease("db", LeaseLoss.WIPE, lease_s)
 
 
-def test_lease_without_on_lease_loss_wipe_is_refused_with_advice() -> None:
+def test_lease_duration_is_refused_unless_the_file_is_set_to_be_wiped_on_lease_loss() -> None:
     assert checked_lease("db", LeaseLoss.KEEP, None) is None
     with pytest.raises(InvalidReference, match="add on-lease-loss=wipe, or omit the lease"):
         checked_lease("db", LeaseLoss.KEEP, 60.0)

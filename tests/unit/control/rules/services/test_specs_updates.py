@@ -30,13 +30,15 @@ def test_default_is_no_health_check_and_the_default_update_policy() -> None:
         (HealthDraft(process=True, timeout_s=0.5), Health(process=True, timeout_s=0.5)),
     ],
 )
-def test_health_check_round_trips_through_its_draft(draft: HealthDraft, health: Health) -> None:
+def test_health_check_round_trips_through_its_api_representation(
+    draft: HealthDraft, health: Health
+):
     made = checked_health(draft)
     assert made == health
     assert checked_health(convert_body(msgspec.to_builtins(made), HealthDraft)) == health
 
 
-def test_update_policy_round_trips_through_its_draft() -> None:
+def test_update_policy_round_trips_through_its_api_representation() -> None:
     draft = UpdateDraft(
         parallelism=2,
         delay_s=10.0,
