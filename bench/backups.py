@@ -61,7 +61,7 @@ def _format_row_name(row: str, count: int) -> str:
 
 
 def _measure_command(name: str, manager: ManagerProcess, shell: CommandLine, *words: str) -> Row:
-    """Run a command of `strongroom backup`, which may take minutes, and return its row."""
+    """Measure a `strongroom backup` command, which may take minutes; return a result row."""
     memory, processor = _read_memory_mb(manager.pid, "VmRSS"), read_processor_s(manager.pid)
     Path(f"/proc/{manager.pid}/clear_refs").write_text("5")  # resets the peak memory
     started = time.perf_counter()
@@ -76,7 +76,7 @@ def _measure_command(name: str, manager: ManagerProcess, shell: CommandLine, *wo
 
 
 def _measure_excess_memory(name: str, restored: ManagerProcess, unlock_key: str) -> Row:
-    """Compare the peak of a manager that has just restored with what it needs after a restart."""
+    """Compare a manager's peak memory after restoring a backup with its memory after a restart."""
     _wait_until_idle(restored)
     peak = _read_memory_mb(restored.pid, "VmHWM")
     restored.stop()

@@ -1,7 +1,8 @@
 """Draws the bar chart of benchmarks.md, which compares Strongroom with OpenBao and Swarm.
 
-Bars begin at 1, so half as good is as long as twice as good. The picture has its own background
-and follows the reader's colour scheme. A bar's text names its peer, so colour is never needed.
+Bars show ratios on a logarithmic axis and begin at 1, so 0.5 and 2 have equally long bars. The
+picture has its own background and follows the reader's colour scheme. Each bar is labelled with the
+compared system, so the chart is readable without colour.
 """
 
 import math

@@ -49,7 +49,7 @@ def fill_with_secrets(testbed: Testbed, count: int) -> None:
 
 
 def enrol_auditor(testbed: Testbed) -> CommandLine:
-    """Enrol an operator with the role auditor, and return their command line."""
+    """Enrol an operator with the auditor role, and return a shell that is logged in as them."""
     shell = CommandLine(testbed.cluster.base / "operator", scripts=testbed.cluster.scripts)
     added = testbed.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "auditor"})
     join = testbed.cluster.managers[0].join

@@ -84,7 +84,7 @@ def main() -> int:
 
 
 def measure_agent_in_container() -> dict[str, boot.BootTimes]:
-    """Time boots with the agent in a container, with and without the plugin's spec file."""
+    """Time boots with the agent in a container, with and without Docker's plugin spec file."""
     what = "volumes, agent in a container"
     found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
     ok(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")

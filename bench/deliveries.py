@@ -87,7 +87,7 @@ def time_delivery(
 
 
 def time_deliveries(testbed: Testbed, count: int) -> list[Delivery]:
-    """Time `count` rotations. The managers take turns, since only one serves the agent."""
+    """Time `count` rotations, sent to each manager in turn, as only one serves the agent."""
     operators = [AdminConnection(testbed, endpoint) for endpoint in testbed.endpoints]
     done = [
         time_delivery(operators[at % len(operators)], testbed.read_secret_file)

@@ -101,7 +101,7 @@ def to_milliseconds(value: float, unit: str) -> float:
 
 
 def as_table(found: Sequence[Distance]) -> str:
-    """Return a Markdown table of each operation's least possible time, and the factor above it.
+    """Return a Markdown table of each operation's least possible time, and how much slower it is.
 
     The measured times are left out, because benchmarks.md has them.
     """

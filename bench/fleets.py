@@ -94,7 +94,7 @@ def _rotate(operator: AdminConnection) -> tuple[float, int]:
 def time_rotations(
     testbed: Testbed, agents: SpreadFleet, count: int, rotations: int
 ) -> tuple[list[float], list[float]]:
-    """Return the milliseconds of each rotation until the last file, and until the last ack."""
+    """Return each rotation's milliseconds until all agents have the file, and acknowledge it."""
     operator = AdminConnection(testbed, testbed.cluster.leader().api)
     written, acked = [], []
     for _ in range(rotations):

@@ -114,7 +114,7 @@ def is_complete(response: bytes) -> bool:
 
 
 def build_request(job: dict[str, Any]) -> bytes:
-    """Return the raw HTTP request for `job`, still with the placeholders for its number.
+    """Return the raw HTTP request for `job`, with placeholders for the request's sequence number.
 
     The content length is that of the body after the placeholders have been replaced.
     """

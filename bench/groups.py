@@ -36,8 +36,8 @@ class Cost(NamedTuple):
 def measure_staged_rotations(size: Size) -> Iterator[Row]:
     """Measure staged rotations with one manager on SQLite, and with three managers on etcd.
 
-    Three managers get only the small fleet. The large fleet would fill two cores before any
-    rotation, and the subtracted idle usage would be several times the result.
+    Three managers are measured only with the smaller number of agents. The larger number would
+    saturate two cores even when idle, and that idle usage would dwarf the cost of a rotation.
     """
     large = max(size.growth_agents[-1], 4 * GROUP)
     small = max(large // 10, 2 * GROUP)

@@ -17,7 +17,7 @@ from tests.harness.release.releases import NEW, Release
 
 @functools.cache
 def prepare_scripts(release: Release) -> Path:
-    """Return the directory of a release's programs, compiled so that compiling is not timed."""
+    """Return the directory of a release's programs, precompiled to keep that out of timings."""
     scripts = release.scripts
     if release is NEW:
         place = Path(tempfile.mkdtemp(prefix="sr-wheel-"))

@@ -156,7 +156,7 @@ def measure_event_streams(testbed: Testbed) -> list[Row]:
 
 
 def _probe_followers(testbed: Testbed, followers: Sequence[Follower]) -> bool:
-    """Change a label to cause an event, and return whether every follower has received events."""
+    """Change a label to cause an event; return whether every stream reader has received events."""
     testbed.cluster.ok(
         "PATCH", f"/v1/secrets/{SECRET}/labels", {"add": {"at": os.urandom(4).hex()}}
     )

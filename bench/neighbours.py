@@ -25,10 +25,10 @@ Medians = tuple[float, float, float]
 def measure_state(
     enter_again: Callable[[], object] = lambda: None, uses: list[tuple[float, float]] | None = None
 ) -> Medians:
-    """Return the median times of `volume ls`, `compose up` and Docker's start.
+    """Return the median times of `docker volume ls`, `docker compose up` and Docker's start.
 
-    `enter_again` restores the cluster's state after each restart of Docker. If the first two
-    commands were already timed, `uses` has their times.
+    `enter_again` restores the cluster's state after each restart of Docker. If `volume ls` and
+    `compose up` were already timed, pass their times as `uses`.
     """
     lists, ups = zip(*uses or [neighbour.use_docker() for _ in range(ROUNDS)], strict=True)
     starts = []
@@ -52,7 +52,7 @@ def measure_restore() -> Medians:
 
 
 def show_row(state: str, medians: Medians, reference: Medians) -> None:
-    """Print a row of the table, with each time's ratio to the engine without Strongroom."""
+    """Print the median times for `state`, and their ratios to Docker's times without Strongroom."""
     cells = [
         f"{own:.2f} s ({own / plain:.1f}{', missed' if own / plain > TARGET else ''})"
         for own, plain in zip(medians, reference, strict=True)
@@ -62,7 +62,7 @@ def show_row(state: str, medians: Medians, reference: Medians) -> None:
 
 
 def show_table() -> None:
-    """Print Docker's times for each state of the cluster. This needs an unused Docker engine."""
+    """Print Docker's command times for each cluster state. This needs a fresh Docker daemon."""
     prepare_user()
     # Docker starts this container in every state, as it would a user's other projects.
     run_in_cluster_dir(

@@ -75,7 +75,7 @@ def _measure_large_cluster(size: Size) -> Iterator[Row]:
 
 
 def _add_other_objects(cluster: RunningCluster) -> None:
-    """Add configs, services without tasks, operators and teams: more than a page of each."""
+    """Add more configs, services, operators and teams than fit on one page of the web UI."""
     for number in range(OTHERS):
         name, team = f"other-{number}", f"t{number % TEAMS}"
         cluster.ok("POST", f"/v1/configs?name={name}&label=team={team}", b"content")

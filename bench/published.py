@@ -39,7 +39,7 @@ class Run:
 
 
 def load_runs(root: Path = ROOT) -> dict[str, Run]:
-    """Read `published.json`, and return the results by the name of their section in the page."""
+    """Read `published.json`, and return the benchmark results by documentation section."""
     return msgspec.json.decode((root / RUNS.relative_to(ROOT)).read_bytes(), type=dict[str, Run])
 
 

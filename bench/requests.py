@@ -1,4 +1,4 @@
-"""Measures how many secrets the API creates and issues per second, compared with plain etcd."""
+"""Measures how many secrets the API creates and serves per second, compared with plain etcd."""
 
 import asyncio
 import itertools
@@ -26,7 +26,7 @@ MERGED: Final = 32
 
 
 def measure_requests(testbed: Testbed) -> list[Row]:
-    """Measure how many secrets the API creates per second, and how many it issues to a node."""
+    """Measure how many secrets the API creates per second, and how many it serves to a node."""
     return [
         *measure_serial_creates(testbed),
         *measure_parallel_creates(testbed),
@@ -38,7 +38,7 @@ def measure_requests(testbed: Testbed) -> list[Row]:
 
 
 def measure_serial_creates(testbed: Testbed) -> list[Row]:
-    """Measure the create rate of one client, in turns with direct puts to the leader's etcd."""
+    """Measure how fast one client creates secrets, with raw etcd writes as a baseline."""
     manager = testbed.cluster.leader()
     target = Target.with_credential([manager.api], testbed.operator)
     count = max(testbed.size.creates // 10, 50)
@@ -156,7 +156,8 @@ def fetch_raft_term(manager: ManagerProcess) -> int:
 def measure_issues(testbed: Testbed) -> Row:
     """Measure the rate of `POST /v1/issue`, with which a node fetches a secret of 1 KB.
 
-    The first request commits a receipt. Every further request needs a quorum read.
+    Only the first request writes a record of the delivery. Every further request needs a quorum
+    read.
     """
     node = Credential.load_from_node(testbed.agent.data_dir)
     body = json.dumps(IssueCaller(parse_node_id(node)).build_request(SERVICE, SECRET)).encode()

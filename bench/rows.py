@@ -101,7 +101,7 @@ def format_with_unit(value: float, unit: str) -> str:
 
 
 def format_verdict(row: Row) -> str:
-    """Return a row's target and whether it is met; empty without a target."""
+    """Return a result's performance target and whether it is met, or "" if it has no target."""
     if not row.target:
         return ""
     bound, value = row.target.split()

@@ -66,7 +66,7 @@ class Engine:
 
     @property
     def socket(self) -> Path:
-        """The path of the engine's API socket."""
+        """The path of the Docker daemon's API socket."""
         return self.home / "docker.sock"
 
     @property
@@ -146,7 +146,7 @@ class _UnixConnection(http.client.HTTPConnection):
         self._path = path
 
     def connect(self) -> None:
-        """Connect to the socket."""
+        """Connect to the Docker daemon's unix socket."""
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(self.timeout)
         self.sock.connect(str(self._path))

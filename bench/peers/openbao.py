@@ -379,9 +379,10 @@ def _start_agent(bao: Bao, memory: Path, render_s: int) -> Path:
 
 
 def configure_supervisors(bao: Bao, *programs: Sequence[str]) -> Iterator[list[str]]:
-    """Yield for each program the `bao agent` command that runs it with the secret as a variable.
+    """Yield a `bao agent` command per program, which passes it the secret in its environment.
 
-    The agents log in by AppRole, because the guide to this mode advises against a token file.
+    The agents log in by AppRole, because OpenBao's guide to supervising processes advises against a
+    token file.
     """
     leader, role = bao.find_leader(), "auth/approle/role/program"
     bao.call(leader, "POST", role, {"token_policies": ["bench"], "token_type": "batch"})

@@ -61,14 +61,14 @@ class Command:
         )  # fmt: skip
 
     def wait_for_output(self, process: subprocess.Popen[str]) -> None:
-        """Read up to the expected line. A command that fails must not count as a fast one."""
+        """Read output until the line that signals success, so that a quick failure is not timed."""
         assert process.stdout is not None
         if not any(line.strip() == self.expected for line in process.stdout):
             raise AssertionError(f"{self} ended without its output")
 
 
 class Timings(NamedTuple):
-    """The time until the output and the processor time, for each run of one command."""
+    """The latency to the expected output, and the processor time, of each run of one command."""
 
     until_output_ms: list[float]
     processor_ms: list[float]
@@ -76,7 +76,7 @@ class Timings(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """The agent's commands in a virtual environment, and the run directory of their agent."""
+    """A virtual environment with `strongroom-agent`, and the run directory of a running agent."""
 
     scripts: Path
     run_dir: Path
@@ -242,13 +242,13 @@ def _list_supervisors(pid: int) -> Iterator[int]:
 
 
 def _read_memory_mb(pids: Sequence[int]) -> float:
-    """Return the sum of `Pss`, which counts a page that the processes share only once."""
+    """Return the processes' total memory (PSS) in MB, which counts shared pages only once."""
     reports = "".join(Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids)
     return sum(map(int, re.findall(r"^Pss: +(\d+)", reports, re.MULTILINE))) * 1_024 / 1e6
 
 
 def _read_processor_s(pids: Sequence[int]) -> float:
-    """Return the time that the processes have run. /proc/PID/stat is too coarse for idle ones."""
+    """Return the processes' processor seconds, more precisely than /proc/PID/stat would."""
     threads = (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 

@@ -101,7 +101,7 @@ def _start_peers(
     peers: Mapping[str, Callable[[], AbstractContextManager[Side]]],
     names: Sequence[str],
 ) -> tuple[list[Side], list[Row]]:
-    """Start the systems in `names`; return those that run, and a "not run" row for each other."""
+    """Start the systems in `names`; return those that started, and "not run" rows for the rest."""
     sides, missing = [], []
     for name in (name for name in peers if name in names):
         started = time.monotonic()
@@ -114,7 +114,7 @@ def _start_peers(
 
 
 def _compare_local_reads(*, full: bool) -> list[Row]:
-    """Compare reads on a unix socket, or return a row that says why that is impossible here."""
+    """Benchmark secret reads over a unix socket, or return a row that says why this cannot run."""
     try:
         return local_reads.compare_local_reads(full=full)
     except CannotRun as error:

@@ -46,7 +46,7 @@ class Amount:
 
 
 class Side(Protocol):
-    """One system under comparison, running with three servers and one file writer."""
+    """A benchmarked system: three servers, and one process that writes a secret to a file."""
 
     @property
     def name(self) -> str:

@@ -31,7 +31,7 @@ _READ: Final = (
 
 
 class Swarm:
-    """Three engines that form a swarm."""
+    """Three Docker daemons that form a swarm."""
 
     def __init__(self, members: list[Engine]) -> None:
         self.members = members
@@ -97,7 +97,7 @@ class Swarm:
         member.call_api("POST", path, self._build_spec(*secret))
 
     def is_updated(self) -> bool:
-        """Return whether no update is under way, and the replaced task has ended."""
+        """Return whether the Swarm service's update has finished, and its old task has ended."""
         service = self.members[0].call_api("GET", f"/services/{self._service}")
         completed = service.get("UpdateStatus", {}).get("State") in {None, "completed"}
         return completed and len(self.members[0].call_api("GET", "/containers/json")) == 1

@@ -1,4 +1,4 @@
-"""Compares common operations' latency and a new manager's memory with the earlier release."""
+"""Compares this checkout with release 0.4.0: operation latency, and a new manager's memory."""
 
 import shutil
 import statistics
@@ -27,7 +27,7 @@ READ_S: Final = 0.3
 
 
 def measure_memory(extent: Extent) -> Iterator[Row]:
-    """Measure the memory of a manager on SQLite with 1,000 secrets, using a new one per sample."""
+    """Measure a manager's memory with 1,000 secrets on SQLite. Each sample uses a new manager."""
     rounds = []
     for _ in range(min(extent.turns, MEMORY_ROUNDS)):
         with start_testbeds("sqlite") as sides:

@@ -110,7 +110,7 @@ def canaries(request: pytest.FixtureRequest) -> Iterator[Canaries]:
 
 
 def send_canaries(canaries: Canaries) -> None:
-    """Create, rotate and issue the canary values, and send one in requests that are refused."""
+    """Create, rotate and fetch secrets with canary values; also send one in invalid requests."""
     cluster, (first, second, third) = canaries.cluster, canaries.values
     agent = cluster.agents[0]
     cluster.create_secret(NAME, first)
@@ -148,8 +148,8 @@ def list_mounts(canaries: Canaries) -> tuple[Path, ...]:
 
 
 @pytest.mark.threat("T-01")
-def test_engine_files_hold_no_value_and_no_name(canaries: Canaries) -> None:
-    """The search covers the seal file, and the running engine's log, snapshots and other files."""
+def test_storage_engine_files_contain_no_plaintext_secret_value_or_name(canaries: Canaries) -> None:
+    """The search covers the encrypted key file, and all files of the running storage engine."""
     needles = canaries.needles | {NAME.encode(), SERVICE.encode(), b"20003"}
     for manager in canaries.cluster.managers:
         data = manager.base / "data"
@@ -260,8 +260,8 @@ def test_error_responses_do_not_echo_secret_values(canaries: Canaries) -> None:
 
 @pytest.mark.threat("T-42")
 @pytest.mark.threat("T-45")
-def test_audit_and_metrics_hold_no_value_and_metrics_no_name(canaries: Canaries) -> None:
-    """Neither the audit nor the metrics contain a value, and only the audit names the secret."""
+def test_audit_log_and_metrics_contain_no_secret_value(canaries: Canaries) -> None:
+    """The secret's name appears in the audit log, but must not appear in the metrics."""
     beginnings = {value[:31] for value in canaries.values}
     page = canaries.cluster.ok("GET", "/v1/audit")
     assert page["next"] is None
@@ -326,7 +326,7 @@ def test_admin_get_requests_return_no_secret_value_or_key(canaries: Canaries) ->
 @pytest.mark.threat("T-21")
 @pytest.mark.needs_root
 def test_daemons_lock_their_memory_and_mounts_use_noswap(canaries: Canaries) -> None:
-    """Test machines have no swap to search, so the test checks the protections instead."""
+    """Test machines have no swap to search for secrets, so this checks the settings instead."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as control:
         assert read_locked_kb(control.pid) == 0, "the control: a plain process locks nothing"
         for process in canaries.list_processes():
@@ -361,10 +361,11 @@ def test_no_command_line_or_environment_contains_a_secret_value(canaries: Canari
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-29")
 @pytest.mark.needs_root
-def test_crash_leaves_no_core_dump(canaries: Canaries, tmp_path: Path) -> None:
-    """Aborted daemons dump no core, although they inherit a limit under which plain Python does.
+def test_crashed_manager_or_agent_leaves_no_core_dump(canaries: Canaries, tmp_path: Path) -> None:
+    """A core dump would contain secrets, so the daemons lower their inherited core size limit.
 
-    The daemons lower that limit, and also become non-dumpable, which blocks ptrace and /proc too.
+    They also become non-dumpable, which blocks ptrace and /proc too. As a control, plain Python
+    does dump core under the inherited limit.
     """
     dumped = crash_unhardened_process(tmp_path)
     for process in canaries.list_processes():

@@ -26,7 +26,7 @@ def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
         assert reference["version_mounted"] == 2
 
 
-def test_files_and_rotations_survive_a_killed_leader() -> None:
+def test_secret_files_remain_and_rotation_works_after_the_leader_is_killed() -> None:
     with running_cluster(managers=3, engine="etcd", agents=2, needs_isolation=False) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_003, "credential", replicas=2)
@@ -45,7 +45,7 @@ def test_files_and_rotations_survive_a_killed_leader() -> None:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_unlock_fails_instead_of_recreating_deleted_engine_data(engine: str) -> None:
+def test_unlock_fails_if_the_storage_engines_data_was_deleted(engine: str) -> None:
     with running_cluster(engine=engine) as cluster:
         (manager,) = cluster.managers
         manager.kill()

@@ -65,7 +65,7 @@ def test_five_ideas_example_prints_the_expected_output(run):
 
 
 @pytest.mark.parametrize("heading", IDEAS)
-def test_example_calls_the_functions_documented_for_each_idea(run, heading):
+def test_five_ideas_example_calls_the_functions_that_the_docs_list(run, heading):
     _, calls = run
     starts = [calls.index(f"{PROGRAM}::{function}") for function in IDEAS.values()]
     start, end = [*starts, len(calls)][list(IDEAS).index(heading) :][:2]

@@ -46,13 +46,13 @@ class Tab:
         self._call("Emulation.setScriptExecutionDisabled", value=not is_allowed)
 
     def paste(self, selector: str, text: str) -> None:
-        """Replace the text of a field, as the clipboard does."""
+        """Replace the text of a form field, as pasting from the clipboard would."""
         field = f"document.querySelector({selector!r})"
         self.evaluate(f"{field}.focus(); {field}.select()")
         self._call("Input.insertText", text=text)
 
     def choose_file(self, selector: str, file: Path) -> None:
-        """Choose the file of an upload."""
+        """Select `file` in the file upload field that matches `selector`."""
         found = self._call("Runtime.evaluate", expression=f"document.querySelector({selector!r})")
         self._call("DOM.setFileInputFiles", files=[str(file)], objectId=found["result"]["objectId"])
 
@@ -66,7 +66,7 @@ class Tab:
         self._call("Emulation.setDeviceMetricsOverride", **size)
 
     def take_screenshot(self, width: int, down_to: str = "body", window_height: int = 900) -> bytes:
-        """Return the page as a PNG of this width, down to the end of an element."""
+        """Return a PNG of the page, from its top to the bottom of the element `down_to`."""
         self.resize(width, window_height)
         found = f"document.querySelector({down_to!r}).getBoundingClientRect()"
         height = self.evaluate(f"Math.ceil({found}.bottom)")
@@ -88,7 +88,7 @@ class Tab:
         return list(self.evaluate(f"window.barriers.map((rule) => {described})"))
 
     def wait_for(self, expression: str) -> None:
-        """Wait until an expression is true; the page may be replaced meanwhile."""
+        """Wait until a JavaScript expression is true, even if the tab navigates meanwhile."""
         wait_until(lambda: self._is_true(expression), f"the page has {expression}")
 
     def _is_true(self, expression: str) -> bool:

@@ -40,7 +40,7 @@ def require_compose() -> Path:
 
 
 def build_path_with_compose(directory: Path) -> str:
-    """Return a PATH with compose 2 and no `docker`, which would reach this machine's engine."""
+    """Return a PATH with compose 2 but without `docker`, so the host's Docker is never called."""
     (directory / "docker-compose").symlink_to(require_compose())
     for name in ("printf", "printenv"):
         (directory / name).symlink_to(str(shutil.which(name)))
@@ -74,7 +74,7 @@ def read_by_systemd(content: bytes, directory: Path) -> dict[str, str]:
 
 
 def read_by_java(content: bytes, directory: Path) -> dict[str, str]:
-    """Return what `java.util.Properties` loads, from bytes and from text alike."""
+    """Return the properties that Java parses from `content`, read both as bytes and as text."""
     if shutil.which("javac") is None:
         pytest.skip("no Java compiler; install Debian's package default-jdk-headless")
     (directory / "app.properties").write_bytes(content)

@@ -1,7 +1,8 @@
 """Checks that two replicas keep logging in to real databases while their passwords rotate.
 
-Each program has its own account at each database. With a shared one, the wait for the slowest
-program would hide an early revocation from the others. No secret has an overlap.
+Each client program has its own account at each database. With a shared account, a rotation would
+wait for the slowest program, which would hide a premature revocation from the others. Old passwords
+get no grace period (overlap).
 """
 
 import json
@@ -29,7 +30,7 @@ _TIMEOUT_S = 240
 
 
 class Account(NamedTuple):
-    """A database account, whose name is also the name of its hook and its secret."""
+    """A database account. Its rotation hook and its secret have the same name as the account."""
 
     name: str
     program: str
@@ -49,7 +50,7 @@ class Account(NamedTuple):
 
 
 def _start_server(stack, hook_type, names):
-    """Start a database with the accounts `names` and one for the hook; return its port."""
+    """Start a database with the accounts `names` and a rotation hook's account; return its port."""
     if hook_type.startswith("postgresql"):
         server = stack.enter_context(run_postgresql())
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{_HOOKS_PASSWORD}'")
@@ -96,7 +97,7 @@ def _write_hook_file(directory, account):
 
 @contextmanager
 def login_trial(programs, hook_types):
-    """Start databases and managers with hooks, and yield a `LoginTrial` without nodes yet."""
+    """Start databases and managers with rotation hooks; yield a `LoginTrial` that has no nodes."""
     with ExitStack() as stack:
         accounts = []
         for hook_type in hook_types:
@@ -127,7 +128,7 @@ class LoginTrial:
         self._announced_gaps = set()
 
     def attach_hooks(self):
-        """Attach each secret's hook, and rotate once so that the databases know the passwords."""
+        """Attach a rotation hook to each secret, and rotate once to set the database passwords."""
         for account in self.accounts:
             name = account.name
             done = self.shell.run("secret", "update", name, "--generate=password", "--hook", name)
@@ -155,7 +156,10 @@ class LoginTrial:
             self.files |= {account: agent.mount(program) / account.variable for account in accounts}
 
     def run(self, by_hand, by_schedule):
-        """Do manual, then scheduled rotations, killing a manager in each series; check logins."""
+        """Rotate passwords manually, then by schedule, and check that no database login fails.
+
+        A manager is killed during each of the two phases.
+        """
         for number in range(by_hand):
             with self._expect_rotation(), ThreadPoolExecutor(len(self.accounts)) as pool:
                 before = self._read_passwords()
@@ -197,7 +201,7 @@ class LoginTrial:
         self._await_logins()
 
     def _kill_manager_at_delivery(self, before):
-        """Kill the manager that calls the hooks, as soon as the last account has a new file."""
+        """Kill the manager that runs rotation hooks, once the last account's password arrives."""
         last = self.accounts[-1]
         wait_until(lambda: self.files[last].read_text() != before[last], "a new file", _TIMEOUT_S)
 

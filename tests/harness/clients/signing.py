@@ -1,4 +1,4 @@
-"""Keys and signatures of images, made by the real `ssh-keygen`."""
+"""Creates SSH keys and signs container images with the real `ssh-keygen`."""
 
 import hashlib
 import json
@@ -47,7 +47,7 @@ class SshSigner:
         return self.sign_text("".join(f"{line}\n" for line in references), "-n", namespace)
 
     def sign_text(self, text: str, *options: str) -> str:
-        """Return any text followed by its signature."""
+        """Return `text` followed by its SSH signature."""
         return text + _run_ssh_keygen("-Y", "sign", "-f", str(self.path), *options, given=text)
 
 

@@ -1,4 +1,4 @@
-"""Makes a cluster look months old by writing receipts and audit records directly to its store."""
+"""Makes a cluster look months old by writing delivery and audit records directly to its store."""
 
 import asyncio
 import time
@@ -39,7 +39,7 @@ CHAINS: Final = 20
 def build_dropped_receipt(
     secret: tuple[str, str], version: int, node: tuple[str, str], at: float
 ) -> ReceiptRecord:
-    """Return a delivery receipt of a removed service; `secret` and `node` are (id, name) pairs."""
+    """Return a record of a delivery to a removed service; `secret` and `node` are (id, name)."""
     ids = SecretId(secret[0]), VersionNumber(version), NodeId(node[0]), ServiceId("g" * 26)
     return ReceiptRecord(
         id=receipt_id(*ids),
@@ -59,9 +59,9 @@ def build_dropped_receipt(
 
 
 def age_cluster(cluster: RunningCluster, receipts: Iterable[ReceiptRecord], links: int) -> None:
-    """Stop the only manager, store receipts and about `links` audit records, and restart it.
+    """Stop the only manager, add delivery receipts and about `links` audit records, and restart it.
 
-    Each secret's next version number is raised above the versions in its receipts.
+    Each secret's next version number is raised above the versions that the receipts mention.
     """
     (manager,) = cluster.managers
     manager.stop()

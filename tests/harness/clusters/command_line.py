@@ -78,7 +78,7 @@ class CommandLine:
 
 
 def open_admin_shell(cluster: RunningCluster, kind: type[CommandLine] = CommandLine) -> CommandLine:
-    """Return a command line that is logged in as the cluster's first admin."""
+    """Return a command runner that is logged in as the admin that `init` created."""
     shell = kind(cluster.base / "shell")
     if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate
         socket = str(cluster.managers[0].admin_socket)

@@ -1,4 +1,4 @@
-"""A user who runs `strongroom dev`: a home, a runtime directory in memory, and a terminal."""
+"""Simulates a user of `strongroom dev`, with a home, a runtime directory and a terminal."""
 
 import os
 import pty
@@ -45,7 +45,9 @@ class User:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The user's variables: Strongroom is not on PATH, and another context is selected."""
+        """The user's environment: Strongroom is not on PATH, and an unrelated CLI context is
+        selected.
+        """
         return {
             "HOME": str(self.home),
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -114,7 +116,7 @@ class Terminal:
         os.write(self._master, text.encode())
 
     def read_until(self, expected: str, timeout_s: float = TIMEOUT_S) -> str:
-        """Return what appears before `expected`, without control sequences."""
+        """Return the terminal's output up to the text `expected`, without control sequences."""
 
         def has_appeared() -> bool:
             while select.select([self._master], [], [], 0)[0] and expected not in self._unread:

@@ -19,9 +19,9 @@ def create_service(
 
 
 def create_wide(cluster: RunningCluster, count: int) -> list[str]:
-    """Create `count` services with assignments of 180 KB each, and return their names.
+    """Create `count` services whose description for a node is 180 KB each; return their names.
 
-    Each service has 32 templates, which insert the secret `wide` under 32 long target names.
+    Each service has 32 templates, which insert the secret `wide` under 32 long file names.
     """
     cluster.create_secret("wide", b"x")
     text = "".join(f'{{{{ secret "{target}" }}}}' for target in TARGETS)
@@ -54,7 +54,7 @@ def fetch_task_error(cluster: RunningCluster, service: str) -> str:
 
 
 def await_wide(agent: AgentProcess, names: Iterable[str], value: bytes) -> None:
-    """Wait until the services of `create_wide` have rendered `value`."""
+    """Wait until the services in `names` have `value` in their rendered templates."""
     for name in names:
         await_file(agent, name, "t31", value * len(TARGETS))
 
@@ -70,7 +70,7 @@ def await_file(agent: AgentProcess, service: str, target: str, content: bytes) -
 
 
 def rotate_bystander(cluster: RunningCluster, agent: AgentProcess, value: bytes) -> None:
-    """Rotate the secret `key` of service `pay`, and check its file."""
+    """Check that the unrelated service `pay` still receives a rotation of its secret `key`."""
     cluster.ok("POST", "/v1/secrets/key/versions", value)
     await_file(agent, "pay", "key", value)
 

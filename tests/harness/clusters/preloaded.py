@@ -46,7 +46,7 @@ _process_lock = threading.Lock()
 
 
 def use_outside_tests(*modules):
-    """Enable preloading in a program other than pytest, and preload `modules` too."""
+    """Let a program other than pytest start commands by forking, with `modules` pre-imported."""
     _context.set_forkserver_preload([_PRELOAD, *modules])
     _outside_tests.set()
 
@@ -54,7 +54,7 @@ def use_outside_tests(*modules):
 def can_run(argv, env):
     """Return whether a command can be forked from the preloaded process instead of executed.
 
-    Benchmarks and fault runs start programs as users do.
+    Benchmarks and fault-injection runs execute programs normally, as users do.
     """
     if "PYTEST_CURRENT_TEST" not in os.environ and not _outside_tests.is_set():
         return False
@@ -112,7 +112,7 @@ class PreloadedProcess:
             return self._process.exitcode
 
     def wait(self, timeout=None):
-        """Wait for the end and return the exit code. Raises subprocess.TimeoutExpired."""
+        """Wait for the process, and return its exit code. Raises subprocess.TimeoutExpired."""
         connection.wait([self._process.sentinel], timeout)
         code = self.poll()
         if code is None:

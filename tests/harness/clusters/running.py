@@ -318,7 +318,7 @@ class AgentProcess(Process):
         return self.secrets / service
 
     def read(self, service: str, target: str) -> bytes | None:
-        """Return a file's content, or None while there is none."""
+        """Return the content of a service's secret file, or None if the file does not exist."""
         try:
             return (self.mount(service) / target).read_bytes()
         except (FileNotFoundError, NotADirectoryError):

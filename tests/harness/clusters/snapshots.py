@@ -70,7 +70,7 @@ class RevertScenario:
         return self.type(found[1])
 
     def change(self) -> None:
-        """Give the node version 2 of `db`, and a new secret."""
+        """Deliver version 2 of the secret `db`, and a newly created secret, to the node."""
         self.type("secret rotate db -", b"lost")
         self.type("secret create key -", b"only copy")
         self.type("service update web --secret-add key")
@@ -80,7 +80,7 @@ class RevertScenario:
         return self.node.read("web", "db"), self.node.read("web", "key")
 
     def revert(self, snapshot: Snapshot) -> None:
-        """Revert the managers, and make the admin's context accept the older store."""
+        """Revert the managers to `snapshot`, and make the admin's CLI accept the older data."""
         self.lost_revision = self.revision()
         snapshot.revert()
         (context,) = self.type("context ls -q").split()
@@ -91,7 +91,7 @@ class RevertScenario:
         return int(self.shell.json("context", "show")["revision"].rpartition(".")[2])
 
     def write_past_lost_revision(self) -> None:
-        """Create secrets until the store's revision exceeds its revision before the revert."""
+        """Create secrets until the reverted store's revision exceeds its previous maximum."""
         while (revision := self.revision()) <= self.lost_revision:
             for number in range(revision, self.lost_revision + 1):
                 self.type(f"secret create other-{revision}-{number} -", b"x")
@@ -106,7 +106,9 @@ class RevertScenario:
         return bool(self.shell.json("node", "inspect", node)["waits_for_admission"])
 
     def wait_for_claim(self, evidence: str) -> str:
-        """Wait until n1 reports versions that the store has lost; return `status`'s findings."""
+        """Wait until node n1 reports secret versions that the store lost; return `status`'s
+        warnings.
+        """
         wait_until(self.lost, "the node reports its files")
         findings = self.findings()
         assert f"n1 by a {evidence}" in findings
@@ -114,7 +116,7 @@ class RevertScenario:
         return findings
 
     def store_lost_secrets(self) -> None:
-        """Store the lost secrets again as the manual advises, and check that the finding ends."""
+        """Store the lost secrets again as the manual advises; check that `status` stops warning."""
         wait_until(lambda: self.lost().keys() == {"db", "key"}, "the admitted node has reported")
         assert self.files() == (b"lost", b"only copy")
         self.type("secret rotate db - --detach", b"newest")

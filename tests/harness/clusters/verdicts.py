@@ -1,9 +1,10 @@
 """Checks that exit codes, `status`, listings and the web UI agree on whether a change worked.
 
-Each view could pass its own tests and still contradict the others. So each row of a table makes one
-change under one failure ("trouble"), and compares all views with the program's real state. The
-program works with the value `OLD`, and fails as the row says with any other value. The expected
-results are those of docs/how-to/services.md#did-the-change-work.
+Each of these reports could pass its own tests and still contradict the others. So each test case
+changes a service under one injected failure ("trouble"), and compares all reports with the real
+state of the service's program. That program works with the secret value `OLD`; with any other, it
+fails as the test case specifies. The expected results are those of
+docs/how-to/services.md#did-the-change-work.
 """
 
 import itertools
@@ -110,7 +111,10 @@ def build_expected_views(row):
 
 
 class ChangeTrial:
-    """Tests one change under one failure. Subclasses supply the program and the hook's server."""
+    """Tests how one change to a service is reported under one injected failure.
+
+    Subclasses supply the service's program, and the server that the rotation hook updates.
+    """
 
     def __init__(self, row, shell, agent, name):
         self.row, self.shell, self.agent, self.name = row, shell, agent, name
@@ -123,7 +127,7 @@ class ChangeTrial:
         raise NotImplementedError
 
     def ask_program(self):
-        """Return the value that the program uses (`OLD` or `NEW`), or "crashed" or "ill"."""
+        """Return the secret value in use (`OLD` or `NEW`), or "crashed", or "ill" if unhealthy."""
         raise NotImplementedError
 
     def invalidate_certificate(self):
@@ -144,7 +148,7 @@ class ChangeTrial:
         return done.stdout
 
     def prepare(self):
-        """Create the service, and start its program with the old value."""
+        """Create the service under test, and start its program with the secret value `OLD`."""
         change, kind = self.row.change, "config" if self.row.change == "config" else "secret"
         goes_back = change in {"secret-rollback", "rollout-rollback"}
         if change == "import":
@@ -188,7 +192,7 @@ class ChangeTrial:
                 self.invalidate_certificate()
 
     def judge(self):
-        """Make the change; assert that its exit code and all views match the program's state."""
+        """Apply the change under test; assert that all reports match the program's real state."""
         row = self.row
         line = CHANGES[row.change] + (" --timeout 15s" if row.trouble in UNDELIVERED else "")
         self.done = done = self.run(line)
@@ -258,7 +262,7 @@ def fetch_metrics(cluster):
 
 
 def monitoring_agrees(cluster, shell):
-    """Return whether the metrics and `status --check` match the findings that `status` lists."""
+    """Return whether the metrics and `status --check` match the problems that `status` lists."""
     listed = Counter((item["code"], item["level"]) for item in shell.json("status")["findings"])
     samples = re.findall(
         r'strongroom_findings{code="(\w+)",level="(\w+)"} (\d+)', fetch_metrics(cluster)

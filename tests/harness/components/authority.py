@@ -54,7 +54,7 @@ class ClusterAuthority:
         )
 
     def create_control_authority(self) -> Authority:
-        """Return one more control authority under the same root."""
+        """Return another CA for cluster members' certificates, signed by the same root CA."""
         return new_intermediate(self.root, "control", self.trust_domain, self.clock, self.entropy)
 
     @property

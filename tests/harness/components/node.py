@@ -32,7 +32,9 @@ class InMemoryLocalApi(LocalApi):
         self.values = values
 
     def explain_refusal(self, service):
-        """Return no reason for a refusal, because no service here has a signing policy."""
+        """Return no refusal reason: this fake has no image signing policy that could refuse a
+        service.
+        """
         return ""
 
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:
@@ -81,7 +83,7 @@ class Node:
         await self.control.start()
 
     async def stop(self) -> None:
-        """Stop listening; mounts stay, as when an agent dies."""
+        """Close the agent's sockets but keep its mounts, as when an agent dies."""
         await self.control.close()
         await self.workload.close_all()
 

@@ -39,7 +39,7 @@ from tests.harness.fakes.entropy import SeededEntropy
 
 
 class StoreFixture:
-    """An initialised engine and the stores that managers open on it."""
+    """An initialised storage engine, and the encrypted stores that managers open on it."""
 
     def __init__(self, engine: Engine, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
         self.engine = engine
@@ -71,36 +71,36 @@ class StoreFixture:
         return store
 
     async def close(self) -> None:
-        """Close every store, then the engine."""
+        """Close every store, then the storage engine."""
         for store in self._stores:
             await store.close()
         await self.engine.close()
 
     def key(self, kind: Kind, record_id: str) -> bytes:
-        """Return the hashed key under which the engine stores a record."""
+        """Return the hashed key under which the storage engine keeps a record."""
         return self.keyring.engine_key(kind.value, record_id)
 
     async def entry(self, key: bytes) -> Entry:
-        """Read the raw engine entry under `key`, which must exist."""
+        """Read the storage engine's raw entry under `key`, which must exist."""
         entry = await self.engine.read(key)
         assert entry is not None
         return entry
 
     async def write_raw(self, *operations: Operation) -> int:
-        """Write directly to the engine, as an attacker without encryption keys could."""
+        """Write directly to the storage engine, as an attacker without encryption keys could."""
         outcome = await self.engine.transact(self.entropy.token(16), (), operations)
         assert isinstance(outcome, Committed)
         return outcome.revision
 
     async def put_raw(self, key: bytes, value: bytes) -> int:
-        """Write one value directly to the engine, and return the new revision."""
+        """Write one value directly to the storage engine, and return the new revision."""
         return await self.write_raw(Put(key, value))
 
 
 async def initialise_store(
     engine: Engine, seed: int, store_format: int = NEWEST_FORMAT
 ) -> StoreFixture:
-    """Initialise a store in an empty engine, and return its `StoreFixture`."""
+    """Initialise a store in an empty storage engine, and return its `StoreFixture`."""
     entropy = SeededEntropy(seed)
     root_key = SecretBytes(entropy.token(32))
     keyring = new_keyring(entropy, store_format)
@@ -142,7 +142,7 @@ async def open_sqlite_store(
 
 
 def build_cluster_record() -> ClusterRecord:
-    """Return the record that `init` writes."""
+    """Return the cluster's own store record, as `strongroom init` writes it."""
     return ClusterRecord(
         id=CLUSTER_ID,
         cluster_id="c1",
@@ -155,7 +155,7 @@ def build_cluster_record() -> ClusterRecord:
 
 
 def build_store_view(*records: Record) -> View:
-    """Return an in-memory `View` that contains these records."""
+    """Return an in-memory view of a store that contains the given records."""
     view = View(str.encode)
     for record in records:
         view.put(Stored(record, 1, 1))
@@ -190,7 +190,7 @@ def build_value_record(secret_id: str, number: int, content: bytes) -> SecretVal
 
 
 class UnreliableEngine:
-    """Wraps a real engine, so that a test can lose transactions, responses and cancellations."""
+    """Wraps a storage engine, so that a test can drop transactions, responses and cancellations."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

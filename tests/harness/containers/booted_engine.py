@@ -1,7 +1,8 @@
-"""A machine that boots, on which systemd runs Docker as well as Strongroom's units.
+"""A bootable test machine on which systemd runs both Docker and Strongroom.
 
-Docker's programs are those of `tools/container_engine.sh`. They can be from another Debian than the
-machine's /usr, so their unit has its own /usr. The daemon and its data belong to the machine.
+Docker's programs come from `tools/container_engine.sh`. They may be from a different Debian release
+than the machine's /usr, so Docker's unit has its own /usr. The Docker daemon and its data belong to
+the test machine.
 """
 
 import contextlib

@@ -49,7 +49,7 @@ AS_READER = (
 
 
 def read_engine_settings() -> tuple[str, ...]:
-    """Return the variables that the compose files need on this engine."""
+    """Return the environment variables that the compose files need on this Docker engine."""
     (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
     return (
         f"BASE_IMAGE={os.environ['BASE_IMAGE']}",
@@ -59,7 +59,7 @@ def read_engine_settings() -> tuple[str, ...]:
 
 
 def adapt_to_compose_1(script: str) -> str:
-    """Replace the demo's `run --build` as the tutorial says, if the engine has compose 1.29."""
+    """Rewrite `run --build` in `script` as the tutorial advises, if compose 1.29 is installed."""
     if "run --build --rm demo" not in script or fetch_docker_version() >= 26:
         return script
     tutorial = (PAGES / "../tutorial/compose.md").read_text()

@@ -24,7 +24,7 @@ collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Abort if there is no test engine, so that a test run by path never uses the host's Docker."""
+    """Abort if the tests' own Docker daemon is missing, so that no test uses the host's Docker."""
     if not ENGINE_ROOT:
         path = item.path.relative_to(REPOSITORY)
         pytest.exit(f"this test needs its own engine; run `sudo make test-containers ARGS={path}`")
@@ -38,7 +38,7 @@ def images() -> None:
 
 @pytest.fixture(scope="session")
 def lab(images: None) -> ContainerLab:
-    """The container lab after its demo: all containers run, and three secrets are delivered."""
+    """The compose lab after its demo: all containers are up, with three secrets delivered."""
     disk = Path(ENGINE_ROOT) / "var" / "lib" / "docker"
     made = make_lab(REPOSITORY, disk, Path(os.environ["STRONGROOM_MEMORY"]), Narrator())
     play(made)

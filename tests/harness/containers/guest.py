@@ -1,4 +1,4 @@
-"""A small cluster whose one application is the container `app`, with the volume `app`."""
+"""Runs the `small-cluster` package with one application: the container and volume `app`."""
 
 import os
 import subprocess
@@ -30,7 +30,7 @@ def try_in_cluster_dir(command: str) -> subprocess.CompletedProcess[str]:
 
 
 def install_cluster(flags: str = "--own-project") -> None:
-    """Start a new cluster, and the application with its secret."""
+    """Start a new small cluster, and the container `app` with its secret."""
     run_in_cluster_dir(
         "rm -f /mnt/usb/unlock.key",
         f"{START} {flags}",
@@ -48,7 +48,7 @@ def start_application() -> None:
 
 
 def read_secret(name: str = "app") -> str:
-    """Return the secret as a container reads it; nothing if it cannot."""
+    """Return /run/secrets/key as the container `name` reads it, or "" if it cannot."""
     return try_in_cluster_dir(f"docker exec {name} cat /run/secrets/key").stdout
 
 
@@ -57,7 +57,7 @@ def wait_for_secret(name: str = "app") -> None:
 
 
 def wait_until_locked() -> None:
-    """Wait until the manager and the agent are back after a restart of Docker."""
+    """Wait until the agent and the still locked manager run again after a restart of Docker."""
 
     def read_state() -> str:
         status = "strongroom status --admin-socket --quiet"

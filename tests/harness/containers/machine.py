@@ -85,7 +85,7 @@ class DockerHost:
         self.create_cluster()
 
     def create_cluster(self) -> None:
-        """Start a new manager and agent, and leave the engine as it is."""
+        """Start a new manager and agent, without touching the Docker daemon."""
         self.directory.mkdir()
         self.start_manager()
         self.ok(
@@ -109,7 +109,7 @@ class DockerHost:
         self.unlock_key.unlink(missing_ok=True)
 
     def start_manager(self) -> None:
-        """Start the manager; it is locked if it has a store."""
+        """Start the manager. If it already has data, it starts locked."""
         self.ok(self._build_manager_command())
         wait_until(
             lambda: "listen" in self.ok("ss -Hxl src /run/strongroom/admin.sock").lower(),

@@ -27,13 +27,13 @@ volumes: {posts: {}, pictures: {}}
 
 
 def list_retries() -> list[str]:
-    """Return the lines of Docker's log in which it waits for our plugin."""
+    """Return the lines of Docker's log that show it waiting for Strongroom's volume plugin."""
     return re.findall(r"(?m)^.*strongroom.*retrying in.*$", ENGINE_LOG.read_text())
 
 
 @contextmanager
 def expect_no_retry() -> Iterator[None]:
-    """Check that Docker never waits for our plugin in the block."""
+    """Assert that Docker never waits for Strongroom's volume plugin during the `with` block."""
     earlier = len(list_retries())
     yield
     retries = list_retries()[earlier:]
@@ -50,7 +50,7 @@ def time_command(command: str) -> float:
 
 
 def use_docker() -> tuple[float, float]:
-    """Run `volume ls` and a first `compose up`, remove the project, and return both times."""
+    """Return the durations of `docker volume ls` and a fresh `compose up`, and then clean up."""
     seconds = time_command("docker volume ls"), time_command("docker compose up -d")
     time_command("docker compose down --volumes")
     return seconds

@@ -111,7 +111,7 @@ class Shop:
         return self.type(f"docker exec {WEB} cat /run/secrets/{secret}")
 
     def wait_for_logins(self) -> None:
-        """Wait for new successful logins with both the variable's and the file's password."""
+        """Wait for new database logins, both with the password from a variable and from a file."""
         begun = len(_read_logins()) + 1
 
         def has_logged_in() -> bool:

@@ -18,7 +18,7 @@ def fetch_short_id(machine, container):
 
 
 def fetch_volumes(machine, service):
-    """Return the containers and the error of each volume, by `service ps`."""
+    """Return each volume's containers and error, as `service ps` reports them."""
     (task,) = machine.json(f"service ps {service}")
     return {row["name"]: (row["containers"], row["error"]) for row in task["volumes"]}
 

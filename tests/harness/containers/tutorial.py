@@ -44,7 +44,7 @@ def list_keys_on_disk() -> list[str]:
 
 
 def list_commands(text: str) -> list[str]:
-    """Return the commands that the demo or the bootstrap advises."""
+    """Return the suggested commands in the output of the `demo` or `bootstrap` container."""
     return re.findall(r"(?m)(?:^|bootstrap: )  ((?:docker|\().*?)\r?$", text)
 
 
@@ -121,14 +121,14 @@ def follow_page() -> None:
 
 
 def read_advice() -> list[str]:
-    """Return the commands that the bootstrap's last run advises, once it has succeeded."""
+    """Wait for the `bootstrap` container to succeed, and return the commands that it suggests."""
     script = """id=$(docker compose ps -aq bootstrap); code=$(docker wait $id)
         docker logs --since $(docker inspect --format '{{.State.StartedAt}}' $id) $id; exit $code"""
     return list_commands(ok(script, directory=LAB))
 
 
 def start_without_demo() -> None:
-    """Start the lab with `up`; check its advice, and that it stores no secret or unlock key."""
+    """Run `compose up`; check the lab's hints, and that it stores no secret or unlock key."""
     follow_section("start-without-the-demo")
     assert read_advice()[0] == read_page_commands(f"{PAGE}#start-without-the-demo")[-1]
     assert LAB_KEY.stat().st_mode & 0o777 == 0o600
@@ -138,5 +138,5 @@ def start_without_demo() -> None:
 
 
 def add_demo() -> None:
-    """Run the demo in a lab that `up` has created, as the bootstrap advises."""
+    """Run the demo in a lab that `compose up` started, as the `bootstrap` container suggests."""
     check_last_screen(ok(read_advice()[-1], directory=LAB))

@@ -1,4 +1,4 @@
-"""Runs the commands that a finding of `status` suggests; see docs/design/advice.md."""
+"""Runs the commands that `strongroom status` suggests for a problem; see docs/design/advice.md."""
 
 import re
 import shlex
@@ -18,7 +18,7 @@ def list_findings(shell, code):
 
 
 class Advice:
-    """Waits until `status` reports a finding with `code`, and collects its suggested commands.
+    """Waits until `status` reports the problem `code`, and collects the commands that it suggests.
 
     `on` is the manager whose admin socket the commands use.
     """
@@ -35,12 +35,12 @@ class Advice:
         self.repairs = [line for line in self.commands if not _ONLY_SHOWS.match(line)]
 
     def look(self, **placeholders):
-        """Run the read-only commands that precede the first repair, and return their output."""
+        """Run the diagnostic commands that `status` suggests before a fix; return their output."""
         end = self.commands.index(self.repairs[0]) if self.repairs else None
         return "".join(self.type(line, **placeholders) for line in self.commands[:end])
 
     def follow(self, stdin=b"", **placeholders):
-        """Run the suggested commands through the first repair, and return the repair's output."""
+        """Run the suggested commands up to and including the first fix; return its output."""
         self.look(**placeholders)
         return self.type(self.repairs[0], stdin, **placeholders)
 

@@ -1,10 +1,10 @@
-"""Turns what terminals printed, and when, into an SVG that plays without a script.
+"""Turns timed terminal output into an animated SVG that needs no JavaScript.
 
 Each state of a line becomes one `<text>`, which a CSS animation shows for as long as the terminal
-did. Without animations, only the lines of the last screen are visible, so that is the still.
+did. Without animations, the SVG shows the final screen as a still image.
 
-Chromium does not tell an SVG in an `<img>` that the page is being printed. A page therefore asks
-for the still by the address `FILE#still`, in a `<source>` for print.
+Chromium does not tell an SVG in an `<img>` that the page is being printed. A page therefore
+requests the still image as `FILE#still`, in a `<source>` for print.
 """
 
 import html
@@ -58,7 +58,7 @@ class Transcript:
         return [Text.from_ansi(row).plain for row in screen]
 
     def list_lines(self, end_s: float) -> list[Line]:
-        """Return each state of each row; those of the last screen last until `end_s`."""
+        """Return every text that each terminal row showed. The final screen stays until `end_s`."""
         lines, since, stream = [], {}, ""
         for time_s, text in self.received:
             stream += text

@@ -49,9 +49,9 @@ def validate_response(method: str, target: str, status: int, content: bytes) -> 
 
 
 def find_canned_errors(method: str, target: str, content: object) -> list[str]:
-    """Return the fields of a canned response that are not declared, or have another type.
+    """Return the fields of a stubbed response that the API schema lacks or types differently.
 
-    It may lack fields: a test gives only those that it is about.
+    Missing fields are allowed, because a test stubs only the fields that it needs.
     """
     operation = _find_operation(method.lower(), target.partition("?")[0])
     if operation is None:

@@ -15,7 +15,7 @@ class DeclaredField(NamedTuple):
 
 
 def list_fields(declared: object, prefix: str) -> list[DeclaredField]:
-    """Return the fields of a type; lists, mappings and unions add nothing to a path."""
+    """Return a type's nested fields by dotted path; lists, mappings and unions add no segment."""
     return list(_walk(inspect.type_info(declared), prefix))
 
 

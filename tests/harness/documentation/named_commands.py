@@ -1,7 +1,7 @@
-"""Finds the commands that the product names in its messages, and checks them with the real parsers.
+"""Finds the commands that the product's messages mention, and checks them with the real parsers.
 
-A command is found as text, or as a list of words. A part that is only known at run time
-becomes a hole, which stands for a value, for a command's name, or for nothing.
+A command may be written as a string or as a list of words. A part that is only known at run time
+becomes a placeholder (`HOLE`), which may be a value, a command's name, or empty.
 """
 
 import argparse
@@ -141,7 +141,7 @@ class CommandChecker:
         return ()
 
     def check(self, command: MentionedCommand) -> str:
-        """Return the parser's error for a command, or "" if some placeholder values are valid."""
+        """Return a command's parse error, or "" if its placeholders can be filled validly."""
         # A command without values, as in "use `strongroom secret update --overlap`", is no line.
         is_line = command.words not in self._names and not command.words[-1].startswith("--")
         for part in self._required:

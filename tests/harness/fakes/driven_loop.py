@@ -26,9 +26,9 @@ class DrivenLoop(asyncio.SelectorEventLoop):
         return handle
 
     async def run_passes(self, passes: int) -> set[str]:
-        """Wake each sleeping named task `passes` times, and wait until it sleeps again.
+        """Wake each named asyncio task `passes` times, waiting each time until it sleeps again.
 
-        Returns the names of the tasks that did so.
+        Returns the names of the tasks that woke and slept again.
         """
         driven: set[str] = set()
         async with asyncio.timeout(TIMEOUT_S):
@@ -54,7 +54,7 @@ class DrivenLoop(asyncio.SelectorEventLoop):
 
 
 def _is_idle(task: asyncio.Task[Any]) -> bool:
-    """Return whether a task sleeps or waits for an event, not for the result of its work."""
+    """Return whether an asyncio task sleeps or waits for an event, rather than being busy."""
     innermost: Any = task.get_coro()
     while hasattr(innermost.cr_await, "cr_await"):
         innermost = innermost.cr_await

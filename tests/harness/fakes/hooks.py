@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.errors import HookFailed
 
 @dataclass(frozen=True)
 class RecordedCall:
-    """A recorded call of the hook, without the secret values."""
+    """A recorded call of the rotation hook, without the secret values."""
 
     operation: str
     action: HookAction
@@ -27,7 +27,7 @@ class RecordedCall:
 
 @dataclass
 class CredentialIssuer(HookDirectory):
-    """A fake hook directory whose single hook records calls and tracks the valid credentials."""
+    """Fakes a directory with one rotation hook that records calls and tracks valid credentials."""
 
     accepted: set[bytes] = field(default_factory=set)
     calls: list[RecordedCall] = field(default_factory=list)
@@ -46,12 +46,12 @@ class CredentialIssuer(HookDirectory):
     """Whether `prepare` finds that the new credential cannot log in."""
 
     def check(self, name: str, secret: str = "") -> None:
-        """Raise HookFailed if the hook's name is in `unknown`."""
+        """Raise HookFailed if the test has listed the rotation hook `name` in `self.unknown`."""
         if name in self.unknown:
             raise HookFailed(f"there is no hook {name!r} in this manager's hook directory")
 
     def listed(self) -> list[tuple[str, str, str]]:
-        """List the only hook, which is named `party`."""
+        """List this fake's only rotation hook, which is named `party`."""
         return [("party", self.kind, "")]
 
     async def call(self, name: str, call: HookCall) -> HookResult:
@@ -73,7 +73,9 @@ class CredentialIssuer(HookDirectory):
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Simulate `hook test` without recording a call; fail if TEST is in `refuses`."""
+        """Simulate `strongroom hook test` without recording a call; fail if configured to refuse
+        it.
+        """
         self.check(name)
         if HookAction.TEST in self.refuses:
             raise HookFailed(f"no right for {secret}")

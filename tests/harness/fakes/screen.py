@@ -1,4 +1,4 @@
-"""A terminal in memory, as standard output of this process."""
+"""A fake terminal that captures this process's standard output."""
 
 import contextlib
 import io

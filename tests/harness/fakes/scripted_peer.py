@@ -59,7 +59,7 @@ class ScriptedPeer:
         self.revision = replace(self.revision, number=self.revision.number + 1)
 
     def receive(self, connection_id: int, message: wire.FromAgent) -> list[wire.FromManager]:
-        """Return the responses to a message."""
+        """Return the fake manager's responses to a message from the agent."""
         match message:
             case wire.Hello():
                 return [

@@ -57,7 +57,7 @@ class TlsPeer(ScriptedPeer):
         return f"127.0.0.1:{self.join_port}"
 
     async def push(self, *services: wire.ServiceAssignment) -> None:
-        """Assign these services, and send the change over every session."""
+        """Assign the given services to the node, and send the change to every connected agent."""
         self.assign(*services)
         for connection_id, connection in list(self.sessions.items()):
             # An agent that renewed its certificate ends the old session, and asks in the new one.
@@ -66,7 +66,7 @@ class TlsPeer(ScriptedPeer):
                     await connection.send(wire.encode(message))
 
     async def broadcast(self, message: wire.FromManager) -> None:
-        """Send a message over every session."""
+        """Send a message to every connected agent."""
         for connection in list(self.sessions.values()):
             await connection.send(wire.encode(message))
 
@@ -156,7 +156,7 @@ class TlsPeer(ScriptedPeer):
         return msgspec.json.encode(reply)
 
     def identity(self) -> AgentIdentity:
-        """Return a joined node's identity."""
+        """Return the identity that a node would have after joining this fake manager."""
         key = csr.new_key()
         return AgentIdentity(
             name="node-one",

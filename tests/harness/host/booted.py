@@ -149,7 +149,7 @@ class BootedMachine:
         self.boot()
 
     def words(self, command: str) -> list[str]:
-        """Return the command line that runs a command in the user's shell."""
+        """Return the argv that runs `command` in the shell of the machine's ordinary user."""
         assert self._init, "the machine is off"
         return [
             "nsenter", f"--target={self._init}", "--all", f"--setuid={UID}", f"--setgid={UID}",

@@ -1,4 +1,4 @@
-"""The wheel of this checkout in a venv of its own, as a user has it: without development tools.
+"""Installs this checkout's wheel in a new venv without development tools, as a user would.
 
 Nothing is downloaded: the locked runtime dependencies are taken from the venv of the tests.
 """

@@ -32,7 +32,7 @@ def can_mount() -> bool:
 
 
 def require_mounting() -> None:
-    """Skip (in CI: fail) where this process may not mount."""
+    """Skip the test if this process may not mount file systems. In CI, the test fails instead."""
     if not can_mount():
         pytest.skip(NEEDS_ROOT)
 
@@ -89,6 +89,6 @@ def release_lease(file: BinaryIO) -> None:
 
 
 def find_value(directory: Path, value: bytes) -> set[str]:
-    """Return the files below a directory that contain a value, in all generations."""
+    """Return the files below `directory` that contain `value`, including superseded copies."""
     files = (path for path in directory.rglob("*") if path.is_file())
     return {str(path.relative_to(directory)) for path in files if value in path.read_bytes()}

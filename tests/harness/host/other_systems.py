@@ -1,4 +1,4 @@
-"""Prefixes that run a command as if on another system. Nothing changes for other processes."""
+"""Command prefixes that imitate other system configurations, without affecting other processes."""
 
 import os
 import sys
@@ -46,7 +46,7 @@ OLD_QEMU = (sys.executable, "-c", _WITHOUT_SUBREAPER, _PRCTL)
 def without_noswap(directory: Path, *, has_swap: bool) -> tuple[str, ...]:
     """Return a command prefix that enters a user namespace, where `noswap` mounts are refused.
 
-    /proc/swaps is a file in `directory`.
+    The command sees a fake /proc/swaps, which is stored in `directory`.
     """
     swaps = directory / "swaps"
     swaps.write_text("Filename Type Size Used Priority\n" + "/dev/mock file 1 0 -2\n" * has_swap)

@@ -84,7 +84,7 @@ class UserSystemd:
         self.ok("systemctl", "--user", "daemon-reload")
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """Run a command in the instance's namespace."""
+        """Run a command in the mount namespace of this systemd instance."""
         return subprocess.run(
             ["nsenter", f"--mount=/proc/{self.pid}/ns/mnt", *words],
             capture_output=True, text=True, check=False, timeout=120,

@@ -82,7 +82,7 @@ def enter_network_of(pid: int | str) -> Iterator[None]:
 
 @dataclass(slots=True)
 class Network:
-    """Hosts and the switch between them; this process is reached at `OWN`."""
+    """Simulated hosts and the switch between them. This process has the IP address `OWN`."""
 
     hosts: dict[str, Host] = field(default_factory=dict)
     rules: dict[tuple[str, str], Link] = field(default_factory=dict)

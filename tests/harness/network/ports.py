@@ -1,8 +1,8 @@
-"""Ports of 127.0.0.1 for servers that a test starts a moment later.
+"""Finds free loopback ports for servers that a test is about to start.
 
-They lie below those that the kernel gives to connections. A process reserves them in blocks, so
-workers, lanes and other runs of the tests on this machine get different ones. A reservation is an
-abstract unix socket: like a port it belongs to the network namespace, and it ends with its process.
+The ports lie below the kernel's ephemeral range. Each process reserves them in blocks, so parallel
+test processes on this machine get different ports. A reservation is an abstract unix socket: like a
+port it belongs to the network namespace, and it ends with its process.
 """
 
 import errno
@@ -19,7 +19,7 @@ HELD_BLOCKS = 10
 
 
 class _Blocks:
-    """The blocks of a range of ports that this process has reserved."""
+    """The blocks of consecutive ports that this process has reserved."""
 
     def __init__(self, first: int, end: int) -> None:
         self._starts = range(first, end, BLOCK)

@@ -1,8 +1,9 @@
 """Changes files in real mounts, and records which file-watching programs miss the change.
 
-A reader needs real seconds to follow a change, so each round changes many mounts side by side.
-This process plays the agent: it publishes, and sweeps at each tick. Its clock counts ticks, and
-begins when the readers have handled a change's events, so a machine that stalls causes no miss.
+A watcher needs real seconds to notice a change, so each round changes many mounts at once. This
+process acts as the agent: it writes new files, and erases superseded ones as a simulated clock
+ticks. That clock starts only after the watchers have handled a change's events, so a stalled
+machine causes no false miss.
 """
 
 import random
@@ -76,7 +77,7 @@ class Service:
             self.mount.drop_superseded()
 
     def serve(self) -> None:
-        """Read the files as the agent's socket does. This sets the atime, which chokidar checks."""
+        """Read the files as the agent does, which sets the atime that chokidar checks."""
         for target in self._watched:
             self.mount.read(target)
 
@@ -101,7 +102,9 @@ class Node:
         self._tick()
 
     def change_all(self, schedule: str) -> list[Miss]:
-        """Change each service once; return the readers that lack the new value seconds later."""
+        """Change each service's files once; return the watchers that lack the new value seconds
+        later.
+        """
         with apply_schedule(schedule, self._draws):
             for service in self._services:
                 service.change(self._draws.choice(CHANGES[service.kind]))
@@ -112,7 +115,7 @@ class Node:
         return [Miss(*found, schedule, after_erasure=False) for found in self._find_outdated()]
 
     def erase_superseded(self, schedule: str) -> list[Miss]:
-        """Advance time until old files are erased; return the readers with an outdated value."""
+        """Advance time until old files are erased; return the watchers with an outdated value."""
         self._sweep(after_s=SUPERSEDED_AGE_S)
         self._tick()
         return [Miss(*found, schedule, after_erasure=True) for found in self._find_outdated()]
@@ -170,7 +173,7 @@ def find_misses(
 
 
 def count_faults(misses: Sequence[Miss]) -> dict[Miss, int]:
-    """Count the missed changes, except known limitations that every release has had."""
+    """Count the changes that file watchers missed, except for limitations of every release."""
     return dict(Counter(miss for miss in misses if not _is_known_limit(miss)))
 
 

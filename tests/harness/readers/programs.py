@@ -80,7 +80,7 @@ class Reader:
 
 @contextmanager
 def run_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program during the block, pinned to the CPU core that all readers share."""
+    """Run a program during the `with` block, on the one CPU core that all file watchers share."""
     prefix = ["setpriv", "--pdeathsig", "KILL", "taskset", "--cpu-list", str(CORE)]
     with subprocess.Popen([*prefix, *command], **options) as process:
         try:

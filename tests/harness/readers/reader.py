@@ -35,7 +35,7 @@ def print_values(files: list[Path], through: str = "") -> None:
 
 
 def receive_events(inotify: int) -> Iterator[tuple[int, str]]:
-    """Yield the watch and the file's name of each event."""
+    """Yield the watch descriptor and file name of each inotify event."""
     while events := os.read(inotify, 65536):
         while events:
             watch, _mask, _cookie, length = EVENT.unpack_from(events)
@@ -47,7 +47,7 @@ def receive_events(inotify: int) -> Iterator[tuple[int, str]]:
 def follow_by_inotify(
     files: list[Path], place: str, mask: str, order: str, through: str = ""
 ) -> None:
-    """Wait for one event at a time, with a new watch for each, like a loop of `inotifywait`."""
+    """Print the files after each inotify event, renewing watches like an `inotifywait` loop."""
     paths = files if place == "file" else [files[0].parent]
     names = {"name": {file.name for file in files}, "..data": {"..data"}}.get(place)
     inotify = libc.inotify_init()

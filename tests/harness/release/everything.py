@@ -59,7 +59,7 @@ for question in sys.argv[1:]:
 
 
 def inspect_all_objects(site: ReleaseCluster, *stories: Release) -> dict[str, object]:
-    """Inspect all objects that these releases' scripts created; return the output by command."""
+    """Inspect all objects that the `story-VERSION.sh` scripts created; return output by command."""
     # The stories start a new key epoch: audit records under the old key move to a file.
     archives = wait_until(
         lambda: _list_audit_archives(site), "the audit under the old key is exported"
@@ -90,9 +90,11 @@ def _parse_output(query: str, text: str) -> object:
 
 
 def _select_stable_rollouts(rollouts: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Drop the rollouts that the next clean-up may delete, and zero open rollouts' elapsed time.
+    """Return the rollouts in a form that does not change with time, so they can be compared.
 
-    A sweep keeps those that ended last. Times are rounded, so the last place may be tied.
+    Unfinished rollouts get an elapsed time of zero. Finished ones are omitted if the manager's next
+    clean-up, which keeps only the latest, may delete them. That includes ties at the cut-off,
+    because times are rounded.
     """
     ends = sorted(row["finished_at"] for row in rollouts if row["finished_at"])
     last_place = ends[-MAX_FINISHED_ROLLOUTS] if len(ends) >= MAX_FINISHED_ROLLOUTS else ""

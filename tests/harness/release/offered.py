@@ -47,7 +47,7 @@ def _list_flag_items(place: str, action: argparse.Action) -> InterfaceItems:
 
 
 def list_api_items() -> InterfaceItems:
-    """Yield each route, and each field of a body or of a line of progress on the admin socket."""
+    """Yield each API route, and each field of its bodies or of admin socket progress messages."""
     for application in build_mocked_applications().values():
         for route in application.routes:
             for method in getattr(route, "methods", None) or ["WebSocket"]:

@@ -1,4 +1,4 @@
-"""A custom hook, written against the contract of 0.2.0, and the credentials that it accepts."""
+"""A custom rotation hook for the hook interface of release 0.2.0, and the credentials it sets."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,12 +30,14 @@ elif call["action"] != "test":
 
 @dataclass(frozen=True, slots=True)
 class CredentialServer:
-    """A hook program named `party`, which tracks the valid credentials as files in `base`."""
+    """A rotation hook named `party`, which tracks the valid credentials as files in `base`."""
 
     base: Path
 
     def install(self) -> tuple[str, ...]:
-        """Write the hook, accept the credential `initial`, and return the managers' flags."""
+        """Install the rotation hook, with `initial` as a valid credential; return the managers'
+        flags.
+        """
         hooks = self.base / "hooks"
         hooks.mkdir(0o700)
         (hooks / "party").touch(0o700)

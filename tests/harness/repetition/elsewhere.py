@@ -1,4 +1,4 @@
-"""Checks a command's second run in tests that need a special setup; see `table.ELSEWHERE`."""
+"""Checks the effect of repeating commands that need a special setup; see `table.ELSEWHERE`."""
 
 
 def run_twice(command, run, read_state):

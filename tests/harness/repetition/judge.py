@@ -20,7 +20,7 @@ def find_command(line):
 
 
 def run_scene(site, scene):
-    """Run a scenario's steps, with each `Row` twice; return a message for each wrong result."""
+    """Run a scenario, with each command under test twice; return a message per wrong result."""
     faults = []
     for step in scene:
         if isinstance(step, Row):

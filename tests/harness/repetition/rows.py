@@ -17,12 +17,12 @@ class Row:
 
 @dataclass(frozen=True)
 class Unchanged(Row):
-    """The second run succeeds, and changes nothing."""
+    """Expects that repeating the command succeeds, and changes nothing."""
 
 
 @dataclass(frozen=True)
 class Refused(Row):
-    """The second run fails, and changes nothing."""
+    """Expects that repeating the command fails, and changes nothing."""
 
     reason: str
     """A pattern that the error must match."""
@@ -33,4 +33,4 @@ class Refused(Row):
 
 @dataclass(frozen=True)
 class ActsAgain(Row):
-    """By design, the second run succeeds and changes something again."""
+    """Expects that repeating the command succeeds and, by design, changes something again."""

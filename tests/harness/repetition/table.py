@@ -1,7 +1,7 @@
 """What each command does when it runs twice in a row. A new command needs an entry here.
 
-A scene runs on one cluster, from top to bottom. A row runs twice and is judged. A plain command
-line or a function runs once, and prepares the rows below it.
+Each scenario runs on one cluster, from top to bottom. A `Row` is a command that runs twice, and
+whose second run is checked. A plain command line or a function runs once, as setup.
 """
 
 from tests.harness.repetition import steps

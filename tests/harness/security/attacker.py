@@ -214,7 +214,7 @@ class _FixedSerial(Entropy):
         self._serial = serial
 
     def token(self, size: int) -> bytes:
-        """Return the serial's random part."""
+        """Return, in place of random bytes, the bytes that produce the chosen serial number."""
         return (self._serial & ~(1 << 144)).to_bytes(size)
 
 

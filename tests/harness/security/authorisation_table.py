@@ -35,8 +35,8 @@ RED = {"Labels": {"team": "red"}}
 class Row:
     """An API route, a sample request, and the callers that may send it.
 
-    `{caller}` expands to an allowed caller's name. For other callers it expands to `admin`, so that
-    they are refused an object that exists.
+    `{caller}` in the request expands to the name of an allowed caller. For a forbidden caller it
+    expands to `admin`, so that the refusal cannot be due to a missing object.
     """
 
     method: str

@@ -1,7 +1,7 @@
-"""Reads the tests' `control` marks, each of which names a threat and the mechanism against it.
+"""Reads the tests' `pytest.mark.control` marks, which each name a threat and its defence.
 
-A control shows that the attack of a row fails because of that one mechanism: the same attack
-succeeds in the same test once the mechanism is taken away.
+A test with this mark is a control experiment: an attack fails, and the same attack succeeds once
+that one defence is disabled.
 """
 
 import ast
@@ -13,7 +13,7 @@ from tests.harness.security.threat_rows import Place, parse_modules_containing
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """A `control` mark: the threat, the mechanism that the test disables, and the test."""
+    """A test marked `pytest.mark.control`, with its threat and the defence that it disables."""
 
     threat_id: str
     without: Place
@@ -23,7 +23,7 @@ class Control:
 
 
 def find_controls(tests: Path) -> list[Control]:
-    """Return the `control` marks of all tests, sorted by threat id and then by test."""
+    """Return every use of `pytest.mark.control` in `tests`, sorted by threat id and test."""
     found = [
         control
         for path, module in parse_modules_containing("mark.control", tests)
@@ -35,7 +35,7 @@ def find_controls(tests: Path) -> list[Control]:
 
 
 def find_controls_in(module: ast.Module, path: str) -> list[Control]:
-    """Return the `control` marks that decorate the test functions of one module."""
+    """Return every use of `pytest.mark.control` on the test functions of one module."""
     return [
         Control(row, _parse_place(without), Place(path, test.name), _count_assertions(test))
         for test in ast.walk(module)

@@ -31,7 +31,7 @@ Replacement = tuple[str, str, str]
 
 
 def find_stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT) -> list[str]:
-    """Apply the replacements in memory, in order; return the files where one no longer fits."""
+    """Try the text replacements in memory, in order; return the files where one fails to apply."""
     texts: dict[str, str] = {}
     stale = []
     for file, old, new in replacements:
@@ -46,7 +46,7 @@ def find_stale_replacements(replacements: Iterable[Replacement], source: Path = 
 
 
 def _find_undefined_names(source: str) -> set[str]:
-    """Return the undefined globals in `source`: a NameError would reveal a planted bug falsely."""
+    """Return the undefined globals in `source`, which would fail a test for the wrong reason."""
     tables = [module := symtable.symtable(source, "planted", "exec")]
     for table in tables:
         tables += table.get_children()
@@ -56,10 +56,10 @@ def _find_undefined_names(source: str) -> set[str]:
 
 
 def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = ROOT) -> Path:
-    """Copy `source` to `place` and apply the replacements; return the copy's Python.
+    """Copy `source` to `place` and apply the replacements; return the copy's Python interpreter.
 
-    Run it with `cwd=place`. It and the two programs beside it import the copy, and so does every
-    process that they start.
+    Run the interpreter with `cwd=place`. Like `strongroom` and `strongroom-agent` beside it, it
+    imports the copy, and so do their child processes.
     """
     replacements = list(replacements)
     stale = find_stale_replacements(replacements, source)

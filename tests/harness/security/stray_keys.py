@@ -7,7 +7,7 @@ NAMES = (".env", "app.env", "unlock.key", "key", "key.txt", "admin.json", "secre
 
 
 def plant_keys(tree: Path) -> list[Path]:
-    """Leave files with the canary in every directory of a tree; return them."""
+    """Write fake key files with a recognisable value into each directory of `tree`; return them."""
     directories = [tree, *(path for path in tree.rglob("*") if path.is_dir())]
     planted = [place / name for place in directories if not place.is_symlink() for name in NAMES]
     planted = [path for path in planted if not path.exists()]

@@ -1,4 +1,4 @@
-"""Starts temporary MariaDB and Redis servers, and calls the database hooks against them."""
+"""Starts temporary MariaDB and Redis servers, and runs the built-in rotation hooks on them."""
 
 import os
 import shutil
@@ -26,7 +26,7 @@ _PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
 
 
 def write_hook_config(directory: Path, **fields: str) -> HookDirectory:
-    """Write the configuration and password files of the hook `db`; return the hook directory."""
+    """Write the configuration and password files of rotation hook `db`; return their directory."""
     directory.mkdir(mode=0o755, exist_ok=True)
     content = {"password_file": "db.password", "secret": SECRET, **fields}
     lines = [f'{name} = "{text}"' for name, text in content.items()]
@@ -37,7 +37,7 @@ def write_hook_config(directory: Path, **fields: str) -> HookDirectory:
 
 
 def build_hook_credential(number: int, value: str) -> Credential:
-    """Return the `Credential` that a hook receives for this version number and value."""
+    """Return the `Credential` that a rotation hook receives for this version number and value."""
     return Credential(VersionNumber(number), SecretBytes(value.encode()))
 
 

@@ -112,7 +112,7 @@ class LdapServer:
         assert done.returncode == 0, done.stdout + done.stderr
 
     def accepts(self, dn: str, password: str) -> bool:
-        """Return whether a bind of OpenLDAP's own client succeeds."""
+        """Return whether `dn` can log in with `password`, using OpenLDAP's own client."""
         return self.tool("ldapmodify", "-D", dn, "-w", password).returncode == 0
 
     def delete(self, dn: str) -> None:
@@ -243,7 +243,7 @@ class Samba(LdapServer):
         return dn
 
     def hide_contents(self, unit: str) -> None:
-        """Deny ordinary accounts, such as the reader, the right to list what a unit contains."""
+        """Forbid ordinary accounts, including Strongroom's, to list an organisational unit."""
         self.samba_tool("dsacl", "set", f"--objectdn={unit}", "--sddl=(D;CI;LC;;;DU)")
 
     def samba_tool(self, *arguments: str) -> None:

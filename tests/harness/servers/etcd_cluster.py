@@ -62,9 +62,9 @@ def require_etcd() -> Path:
 
 
 def build_etcd_params() -> list[object]:
-    """Return one pytest parameter for each etcd version at hand, or one that skips.
+    """Return one pytest parameter for each installed etcd version, or one that skips the test.
 
-    The first runs in the gate, the others in the part `variants`.
+    All but the first are marked `long`, and run in the `variants` part of the test suite.
     """
     found = find_etcd_binaries()
     if not found:
@@ -163,7 +163,7 @@ class RunningMember:
         await self.member.stop()
 
     async def restart(self) -> None:
-        """Start the member again on the same data; the engine reconnects by itself."""
+        """Restart the etcd member on the same data; its client reconnects by itself."""
         self.member = EtcdMember(self.member.settings)
         await self.member.start(self.initial, "existing")
 
@@ -178,9 +178,10 @@ class RunningMember:
         os.kill(self.member.pid, signal.SIGCONT)
 
     async def diagnose(self) -> str:
-        """Describe the process, its connection and its log, for the report of a failed test.
+        """Describe the etcd process, its connection and its log, for the report of a failed test.
 
-        If only a new connection works, the fault is in the engine's channel and not in etcd.
+        If a new connection works but the existing one does not, the fault is in the client and not
+        in etcd.
         """
         settings, lines = self.member.settings, [f"{self.name}:"]
         with contextlib.suppress(OSError):
@@ -198,7 +199,7 @@ class RunningMember:
         return "\n  ".join(lines)
 
     async def end(self) -> None:
-        """Close the engine and kill the member, which stops slowly without a majority."""
+        """Close the client and kill etcd, because a graceful stop is slow without a quorum."""
         await self.engine.close()
         if self.member.pid is not None:
             with contextlib.suppress(ProcessLookupError):  # it has just ended by itself
@@ -209,7 +210,7 @@ class RunningMember:
 def build_member_settings(
     directory: Path, ca: PeerCa, program: Path, name: str, address: str, quota_bytes: int = 1 << 30
 ) -> MemberSettings:
-    """Return settings for a member under `directory`."""
+    """Return the settings for an etcd member whose files are in `directory`."""
     return MemberSettings(
         name=name,
         program=program,

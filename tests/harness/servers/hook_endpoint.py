@@ -68,7 +68,7 @@ class Authority:
         return path
 
     def write_der(self, directory: Path) -> Path:
-        """Write the authority's certificate as Windows exports it."""
+        """Write the CA's certificate in DER format, as Windows exports it."""
         path = directory / "ca.cer"
         path.write_bytes(self.certificate.public_bytes(serialization.Encoding.DER))
         return path

@@ -37,7 +37,7 @@ def running_registry(directory: Path) -> Iterator[str]:
 
 
 def push_image(address: str, repository: str, author: str) -> str:
-    """Push an image without layers; return its manifest's digest, which `author` changes."""
+    """Push an image without layers, and return its digest, which depends on `author`."""
     base = f"http://{address}/v2/{repository}"
     config = json.dumps({"author": author, "rootfs": {"type": "layers", "diff_ids": []}}).encode()
     digest = f"sha256:{hashlib.sha256(config).hexdigest()}"

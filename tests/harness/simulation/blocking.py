@@ -1,8 +1,9 @@
-"""Runs blocking code, such as the command line, on the time of a `SkippingLoop`.
+"""Runs blocking code, such as the CLI, on the simulated time of a `SkippingLoop`.
 
-The code runs in the loop's own thread, while the loop stands still. Where it would sleep, or wait
-for a TLS socket, the loop runs instead. So no scheduler decides an order, and timeouts are
-simulated too. Only the standard library is replaced. Threads of the loop take turns with it.
+The code runs in the event loop's thread, while the loop is paused. Whenever the code would sleep or
+wait for a TLS socket, the loop runs instead. So the order of events is deterministic, and timeouts
+are simulated too. Only the standard library is patched. The loop's worker threads take turns with
+it.
 """
 
 import asyncio

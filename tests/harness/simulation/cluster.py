@@ -67,7 +67,7 @@ class _OrderedSet(dict[object, None]):
 
 
 def _create_ordered_state() -> ServerState:
-    """Return the state of a listener that closes its connections in the same order in each run."""
+    """Return a server state that makes a listener close connections in a repeatable order."""
     state = ServerState()
     state.connections = cast("Any", _OrderedSet())
     return state
@@ -212,7 +212,7 @@ class Cluster:
         assert await self.reaches_state(name, "ready", 5)
 
     async def join_node(self, name: str, token: str, at: str) -> None:
-        """Join with empty directories, and start the agent."""
+        """Join a new node through the manager `at`, and start its agent."""
         await self.enrol_node(name, token, [self.managers[at].config.join_address])
         self.start_agent(name)
 
@@ -239,7 +239,7 @@ class Cluster:
         self._stack.push_async_callback(self.stop_agent, node)
 
     async def stop_agent(self, node: str) -> None:
-        """Stop an agent, if it runs. Its files stay."""
+        """Stop a node's agent if it is running, and keep the node's files."""
         if node in self.agents:
             task, stop = self.agents.pop(node)
             stop.set()

@@ -51,7 +51,9 @@ class Network:
             self._sockets[connection.fileno()] = connection, ends
 
     def note_blocking_client(self, connection: socket.socket) -> None:
-        """Let isolation also hold back responses on a connection that the loop did not open."""
+        """Register a blocking client's connection, so that simulated network isolation affects it
+        too.
+        """
         with contextlib.suppress(OSError):  # the server has reset it
             server = self.listeners.get(connection.getpeername()[1])
             self._sockets[connection.fileno()] = connection, {server}

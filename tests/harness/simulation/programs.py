@@ -1,7 +1,7 @@
-"""A stand-in for a program under `exec --restart-on-change`, which logs in with its secret.
+"""Simulates a program under `exec --restart-on-change` that logs in with its secret.
 
-It writes the supervisor's record, from which the real agent derives its notices. A record is named
-after its process, so a node can have one such program.
+It writes the status file that `exec` would write, from which the real agent learns the program's
+state. That file is named after the process, so a node can have only one such program.
 """
 
 import asyncio
@@ -76,7 +76,7 @@ class RestartedProgram:
         return "running"
 
     async def _crash(self, stamps: dict[str, str]) -> State:
-        """Simulate a crash of the first start, leaving its record until the agent has read it."""
+        """Simulate a crash at the program's first start, and give the agent time to notice it."""
         self.password = None
         self._save("crashed", stamps)
         await asyncio.sleep(PERIOD_S)

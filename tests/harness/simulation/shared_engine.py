@@ -1,7 +1,8 @@
-"""A stand-in for etcd: one store in memory, and a `SharedEngine` on it for each manager. No Raft.
+"""A fake etcd without Raft: one store in memory, and a `SharedEngine` on it for each manager.
 
-A member without a majority sees the store as of its disconnection. Its other calls wait for as
-long as those of `EtcdEngine` do, and its campaigns expire. There is no quota and no election.
+A member without a majority sees the store as of its disconnection. Its other calls wait as long as
+those of `EtcdEngine` do, and its leadership leases expire. There is no storage quota and no Raft
+election.
 """
 
 import asyncio
@@ -42,7 +43,7 @@ class SharedStore:
         return len(self.history) - 1
 
     def start(self, name: str, address: str) -> "SharedEngine":
-        """Start the first member, or one that was added."""
+        """Start a fake etcd member: the cluster's founder, or a member that was already added."""
         if not self.members:
             self.members[address] = api.EngineMember(1, name, address, is_learner=False)
         self.members[address] = replace(self.members[address], name=name)

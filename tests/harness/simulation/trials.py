@@ -1,4 +1,4 @@
-"""Runs rows of the table in `clusters.verdicts` on the simulated cluster."""
+"""Runs the test cases of `clusters.verdicts` (did a change work?) on the simulated cluster."""
 
 import contextlib
 import subprocess
@@ -65,7 +65,7 @@ class SimulatedTrial(ChangeTrial):
 
 @pytest.fixture
 def prepare(monkeypatch):
-    """A function that takes "CHANGE TROUBLE CHECK" and sets that trial up, ready for the change."""
+    """A function that sets up a `SimulatedTrial` from a description, "CHANGE TROUBLE CHECK"."""
     with contextlib.ExitStack() as stack:
 
         def prepare_row(text, managers=1):

@@ -11,7 +11,7 @@ from tests.harness.simulation.processes import InProcessCommandLine, simulated_c
 
 
 class ShellUser:
-    """Runs commands and remembers the last message, so that a test can follow its advice."""
+    """Runs commands and keeps the last message printed, so that a test can do what it suggests."""
 
     def __init__(self, shell):
         self.shell, self.home, self.message = shell, shell.home, ""

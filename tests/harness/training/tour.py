@@ -28,9 +28,9 @@ _CLUTTER = {
 def take_tour(
     command, guess: str, *, plain: bool = True, **options
 ) -> Iterator[tuple[subprocess.Popen, str]]:
-    """Type `guess` at each question; yield the lab, still up, and all that the terminal showed.
+    """Run the lab's tour, typing `guess` at each question; yield the running lab and its output.
 
-    `plain`: without the codes for colours.
+    With `plain`, the output has no colour codes.
     """
     terminal, inside = pty.openpty()
     termios.tcsetwinsize(inside, (ROWS, COLUMNS))

@@ -1,4 +1,4 @@
-"""Fixes the host's properties that commands print, so that transcripts need not mask them."""
+"""Gives constant values to host properties that commands print, so transcripts need no masks."""
 
 import contextlib
 import os
@@ -18,7 +18,7 @@ ENVIRONMENT = {"TZ": "UTC", "COLUMNS": "100", "LINES": "40", "PATH": "/nonexiste
 
 @contextlib.contextmanager
 def fix_host() -> Iterator[None]:
-    """Fix time zone, host name, swap, disk space and random draws; hide an installed manager."""
+    """Make time zone, host name, swap, disk space and randomness constant; hide a real manager."""
     ports = iter(sorted(find_free_ports(21)))
     replacements = {
         "socket.gethostname": lambda: "n1",

@@ -29,7 +29,7 @@ class Masks:
         self._numbers: dict[str, dict[str, int]] = defaultdict(dict)
 
     def apply(self, text: str, variables: Mapping[str, str]) -> str:
-        """Return `text` with `<NAME>` for each variable's value, and other random text numbered."""
+        """Replace variables' values in `text` with `<NAME>`, and random text with numbered tags."""
         text = re.sub(rf"(?<=\(request ){RANDOM['id']}", "<id>", text)
         for name, value in sorted(variables.items(), key=lambda item: -len(item[1])):
             if len(value) >= SHORTEST_MASKED:

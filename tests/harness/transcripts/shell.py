@@ -113,7 +113,7 @@ class Shell:
         self._user.ok("operator", "renew", "admin", "--admin-socket", self._variables["M1_SOCKET"])
 
     def do_start(self, name: str) -> None:
-        """`start MEMBER` starts a stopped member, or the next manager with an empty directory."""
+        """`start MEMBER` starts a stopped manager or agent, or a new manager without data."""
         if name == f"m{len(self._cluster.managers) + 1}":
             self._cluster.add_manager()
             self._define_addresses()
@@ -161,7 +161,7 @@ class Shell:
         )
 
     def do_hook(self, outcome: str, *actions: str) -> None:
-        """`hook works` or `hook fails ACTION...` installs the in-memory hook `party`."""
+        """`hook works` or `hook fails ACTION...` installs a fake rotation hook named `party`."""
         assert outcome == ("fails" if actions else "works")
         self._issuer.refuses = set(map(HookAction, actions))
         # The simulation does not wait for child processes, so the hook cannot be a program.
@@ -232,7 +232,7 @@ class Shell:
         return f"{value if isinstance(value, str) else json.dumps(value)}\n"
 
     def do_mask(self, kind: str, pattern: str) -> None:
-        """`mask KIND REGEX` shows further random text as `<KIND-1>`, `<KIND-2>` and so on."""
+        """`mask KIND REGEX` replaces matches in the output with `<KIND-1>`, `<KIND-2>` etc."""
         self._masks.patterns[kind] = pattern
 
 

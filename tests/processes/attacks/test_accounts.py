@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-61")]
 async def test_legacy_service_with_uid_of_local_account_runs_no_commands(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """Older managers accept any uid. Such a service still gets its files."""
+    """Older managers accepted any uid, so such services may exist. They still get their secrets."""
     stolen_copy = shared / "took"
     uid, gid = victim.pw_uid, victim.pw_gid
     async with run_agent_with(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:
@@ -54,7 +54,7 @@ async def test_agent_refuses_service_whose_uid_belongs_to_local_account(
     assert not stolen_copy.exists()
 
 
-async def test_service_with_named_account_runs_commands_as_that_account(
+async def test_service_configured_with_a_host_account_runs_commands_as_that_account(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
     """The account is given by name, because its uid may differ between machines."""

@@ -84,7 +84,7 @@ def test_only_root_can_list_data_and_run_directories_of_manager(cluster: Running
 
 
 def list_open_ports(manager: ManagerProcess) -> list[int]:
-    """Return which of the manager's ports take a connection."""
+    """Return the manager's ports that accept a connection."""
     found = []
     for port in (manager.api_port, manager.join_port, manager.peer_port):
         try:

@@ -185,7 +185,7 @@ def test_permission_table_lists_every_docker_api_route() -> None:
     assert declared == {(row.method, row.route) for row in DOCKER_TABLE}
 
 
-def test_unsupported_docker_route_gives_admin_501_and_node_403(stage: ClusterWithCallers) -> None:
+def test_unsupported_docker_route_returns_501_to_admins_and_403_to_nodes(stage: ClusterWithCallers):
     path = "/v1.41/containers/json"
     assert stage.cluster.call("GET", path).status == 501
     assert stage.cluster.call("GET", path, credential=stage.callers["node"]).status == 403
@@ -241,7 +241,9 @@ def test_deployer_cannot_list_or_detect_objects_of_another_team(stage: ClusterWi
     assert held.body == absent.body
 
 
-def test_request_id_cannot_be_reused_by_other_caller_or_body(stage: ClusterWithCallers) -> None:
+def test_request_id_cannot_be_reused_by_another_caller_or_with_another_body(
+    stage: ClusterWithCallers,
+):
     """Otherwise a caller could read another's cached response, or silently lose a write."""
     header = {"strongroom-request-id": format_id(Entropy().token(16))}
     path = "/v1/secrets?name=once&label=team=red"

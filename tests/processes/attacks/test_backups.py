@@ -60,7 +60,7 @@ async def test_backup_contains_no_plaintext_name_value_or_root_key(lab: BackupLa
 
 
 @pytest.mark.control("T-83", without="cluster/control/policy.py::authorize")
-async def test_backup_role_cannot_list_recovery_keys(
+async def test_operator_with_backup_role_cannot_list_recovery_keys(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cron = build_operator("cron", Role.BACKUP)
@@ -72,7 +72,7 @@ async def test_backup_role_cannot_list_recovery_keys(
 
 
 def assemble_backup(parts: Iterator[Part]) -> bytes:
-    """Build a backup file with a valid checksum from `parts`, which needs no key."""
+    """Build a backup file from `parts` with a valid checksum, as an attacker without keys could."""
     content = file.MAGIC + file.WHOLE.to_bytes(2)
     for part in parts:
         content += len(part.content).to_bytes(4) + bytes([part.type]) + part.content
@@ -179,7 +179,7 @@ async def test_world_writable_backup_program_is_not_run(
 
 
 @pytest.mark.threat("T-96")
-async def test_backup_program_gets_no_plaintext_or_manager_environment(
+async def test_external_backup_program_sees_neither_plaintext_nor_managers_environment(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CANARY", CANARY)

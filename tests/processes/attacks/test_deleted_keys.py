@@ -19,7 +19,7 @@ pytestmark = pytest.mark.needs_root
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """Mount a new ext4 file system, whose image is beside the mount point."""
+    """Mount a new ext4 file system from an image file next to the mount point."""
     image, mount_point = tmp_path / "disk.img", tmp_path / "disk"
     mount_point.mkdir()
     subprocess.run(["mkfs.ext4", "-q", image, "16M"], check=True)
@@ -41,7 +41,7 @@ def replace_seal_file(disk: Path) -> bytes:
 
 
 def save_context(disk: Path) -> bytes:
-    """Create or renew a context, and return the part of its key that is secret."""
+    """Save an operator's login with a new private key; return a secret part of that key."""
     files = ContextFiles(Settings(disk, None))
     key_pem = files.pending_key("lab")
     files.save(Context("lab", "admin", "admin", "lab", (), "", (), 0, 0, key_pem))
@@ -81,7 +81,7 @@ def test_a_deleted_key_is_not_on_the_raw_disk(disk, delete, monkeypatch):
     assert read_raw(disk).count(old_key) > 0
 
 
-def test_a_repeated_export_leaves_a_mounted_key_readable(disk):
+def test_exporting_a_key_again_keeps_its_bind_mounted_file_readable(disk):
     key, mounted = disk / "key.pem", disk / "in-container"
     bundles._write_key(key, b"key")
     mounted.touch()

@@ -66,10 +66,10 @@ async def wait_for_descriptor_count(before: int) -> None:
 
 
 @pytest.mark.threat("T-46")
-async def test_local_socket_does_not_wait_for_a_peer_that_never_reads(
+async def test_agent_socket_times_out_a_client_that_never_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The timeout also applies when only a small part of the response remains to be sent."""
+    """The write timeout must apply even if only a small part of the response remains unsent."""
     monkeypatch.setattr("strongroom.agent.workload.connection.REQUEST_TIMEOUT_S", 0.5)
     path = tmp_path / "s"
     with socket.socket(socket.AF_UNIX) as peer:
@@ -112,7 +112,7 @@ def truncating_socket(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.threat("T-18")
-def test_get_prints_nothing_of_truncated_value(truncating_socket: Path) -> None:
+def test_agent_get_command_prints_nothing_if_the_response_is_truncated(truncating_socket: Path):
     command = [str(SCRIPTS / "strongroom-agent"), "get", "--socket", str(truncating_socket), "db"]
     cut, whole = (subprocess.run(command, capture_output=True, check=False) for _ in range(2))
     assert cut.returncode != 0

@@ -67,7 +67,7 @@ def request_peer_port(cluster: RunningCluster, credential: Credential | None) ->
 
 
 @pytest.mark.threat("T-07")
-def test_etcd_peer_port_accepts_only_certificates_of_engine_ca(cluster: RunningCluster) -> None:
+def test_etcd_peer_port_accepts_only_certificates_from_the_etcd_ca(cluster: RunningCluster) -> None:
     insider = Insider.from_cluster(cluster)
     assert cluster.operator is not None
     callers = {
@@ -111,7 +111,7 @@ def test_etcd_serves_clients_only_on_root_only_unix_socket(cluster: RunningClust
 
 
 def list_listening_ports(cluster: RunningCluster) -> set[int]:
-    """Return the TCP ports on which the managers and their engines listen."""
+    """Return the TCP ports on which the managers and their etcd processes listen."""
     inodes = set()
     for pid in (pid for manager in cluster.managers for pid in list_pids(manager)):
         for link in Path(f"/proc/{pid}/fd").iterdir():
@@ -146,10 +146,10 @@ SECRET_BEARING = (wire.Lease, wire.Values, wire.Snapshot, wire.Delta, wire.Certi
 def test_manager_without_quorum_issues_no_secret_lease_or_certificate(
     majority: RunningCluster,
 ) -> None:
-    """The test isolates the manager twice: before the node's removal, and after it.
+    """A manager that is cut off cannot know whether a node was removed, so it must refuse the node.
 
-    In between, the manager has a quorum and serves the same node, which proves that the requests
-    are valid.
+    This is checked before and after a removal. In between, the manager has a quorum and serves the
+    node, which proves that the requests are valid.
     """
     cluster = majority
     minority, *others = cluster.managers
@@ -199,7 +199,7 @@ def assert_nothing_is_issued(
 def request_held_secret(
     cluster: RunningCluster, manager: ManagerProcess, credential: Credential
 ) -> tuple[int, str]:
-    """Request the secret from the manager, and return the HTTP status and the error code."""
+    """Request a secret as the node with `credential`; return the HTTP status and the error code."""
     response = request_secret(cluster, "red", "held", credential, [manager])
     return response.status, str(response.body.get("code", ""))
 
@@ -209,7 +209,7 @@ def is_issued(cluster: RunningCluster, manager: ManagerProcess, credential: Cred
 
 
 def receives_message(session: RawSession, kind: type[wire.FromManager]) -> bool:
-    """Return whether a message of a kind comes before the session ends."""
+    """Return whether a message of type `kind` arrives before the session ends."""
     while (message := session.receive()) is not None:
         if isinstance(message, kind):
             return True

@@ -56,7 +56,7 @@ def test_session_messages_contain_no_plaintext_value(
     assert list(session.decrypt_values(messages).values()) == [CANARY]
 
 
-def test_session_without_an_envelope_key_is_refused(
+def test_agent_session_without_a_key_for_encrypting_values_is_refused(
     cluster: RunningCluster, node: Credential
 ) -> None:
     for keys in ((), (EnvelopeKey("plain", b""),), (EnvelopeKey("x25519", b"short"),)):
@@ -90,7 +90,7 @@ class TamperingManager(TlsPeer):
         return self.bend(self, link, super()._values(link, services))
 
     def seal_for(self, link: int, node_id: str, session_id: str) -> wire.Values:
-        """Return both secret values, sealed for the given node and session."""
+        """Return the two test secrets' values, encrypted for the given node and session."""
         keys = (VersionKey("a", 1), VersionKey("b", 1))
         recipient = Recipient.choose(self.offered[link], node_id, session_id)
         return recipient.seal([(k, SecretBytes(make_version_value(k))) for k in keys], Entropy())
@@ -128,7 +128,7 @@ def seal_for_another_session(
 
 
 def seal_correctly(manager: TamperingManager, link: int, _message: wire.Values) -> wire.Values:
-    """Seal the values for the right node and session, so that the agent must accept them."""
+    """Encrypt the values for the agent's own node and session, so that it must accept them."""
     return manager.seal_for(link, NODE_ID, f"s{link}")
 
 

@@ -65,7 +65,7 @@ def build_post(path: str, body: bytes) -> bytes:
 def test_thousands_of_refused_requests_add_few_store_entries(
     cluster: RunningCluster, insider: Insider
 ) -> None:
-    """Allowed requests add an entry each, which proves that the test counts correctly."""
+    """As a control, allowed requests must add one store entry each, which validates the count."""
     auditor = enrol_operator(cluster, "auditor", "auditor")
     assert cluster.operator is not None
     api = cluster.managers[0].api
@@ -106,7 +106,7 @@ def test_flood_of_invalid_join_tokens_adds_few_store_entries(
 def test_node_gets_limited_number_of_certificates_per_session(
     cluster: RunningCluster, insider: Insider
 ) -> None:
-    """Each issued certificate adds an entry to the store."""
+    """Each certificate adds a store entry, so a node could otherwise fill the store."""
     thief, _ = join_node(cluster, "thief")
     before = insider.count_entries()
     session = RawSession(cluster.managers[0], thief)
@@ -123,7 +123,7 @@ def test_node_gets_limited_number_of_certificates_per_session(
 
 
 def test_new_sessions_of_a_node_are_rate_limited(cluster: RunningCluster) -> None:
-    """Each new session writes the node's status to the store."""
+    """Each new session writes to the store, so a node could otherwise fill it by reconnecting."""
     thief, _ = join_node(cluster, "restless")
     opened = 0
     while opened < 500:
@@ -135,7 +135,7 @@ def test_new_sessions_of_a_node_are_rate_limited(cluster: RunningCluster) -> Non
     assert 1 <= opened < 500
 
 
-def test_acks_for_invented_services_create_no_receipts(
+def test_acknowledgements_for_nonexistent_services_create_no_delivery_records(
     cluster: RunningCluster, insider: Insider
 ) -> None:
     node = Credential.load_from_node(cluster.agents[0].data_dir)

@@ -237,7 +237,9 @@ def test_random_frames_end_session_without_harming_manager(
         session.receive_until_closed()
 
 
-def test_huge_false_ack_does_not_change_task_status(cluster: RunningCluster) -> None:
+def test_huge_forged_acknowledgement_from_a_node_does_not_change_task_status(
+    cluster: RunningCluster,
+):
     """A node claims to have 10,000 versions for a service that runs on another node."""
     keys = tuple(wire.VersionKey(f"{number:026}", number) for number in range(10_000))
     session = RawSession(cluster.managers[0], join_hostile_node(cluster))
@@ -255,7 +257,7 @@ def test_huge_false_ack_does_not_change_task_status(cluster: RunningCluster) -> 
 
 
 def join_hostile_node(cluster: RunningCluster) -> Credential:
-    """Return the certificate of a node that has no agent."""
+    """Join a node without starting an agent, and return its certificate for use in attacks."""
     if "hostile" not in _NODES or _NODES["hostile"][0] is not cluster:
         _NODES["hostile"] = (cluster, join_node(cluster, "hostile")[0])
     return _NODES["hostile"][1]
@@ -380,7 +382,7 @@ def test_refused_secret_value_is_not_echoed_in_error_response(cluster: RunningCl
 @pytest.mark.threat("T-17")
 @pytest.mark.control("T-17", without="cluster/api/error_map.py::install")
 def test_default_fastapi_error_handler_echoes_invalid_input() -> None:
-    """This is why the manager installs its own error handler."""
+    """Echoed input could contain a secret, so the manager replaces FastAPI's default handler."""
     app: Any = FastAPI()  # its ASGI types and ours differ in name only
 
     async def create(body: dict[str, int]) -> None:

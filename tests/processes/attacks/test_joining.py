@@ -83,7 +83,7 @@ def test_all_kinds_of_invalid_join_token_get_same_refusal(cluster: RunningCluste
 
 
 @pytest.mark.threat("T-11")
-def test_expired_token_admits_nobody(cluster: RunningCluster) -> None:
+def test_expired_join_token_is_refused(cluster: RunningCluster) -> None:
     token = create_token(cluster, "worker", ttl_s=0.001)
     response = request_join(cluster, token, "late")
     assert response.status == 403
@@ -92,8 +92,10 @@ def test_expired_token_admits_nobody(cluster: RunningCluster) -> None:
 
 
 @pytest.mark.threat("T-11")
-def test_agent_sends_its_token_to_no_other_cluster(cluster: RunningCluster, tmp_path: Path) -> None:
-    """The false manager's trust bundle does not match the root digest in the token."""
+def test_agent_does_not_send_its_join_token_to_another_cluster(
+    cluster: RunningCluster, tmp_path: Path
+):
+    """A join token has a digest of the cluster's root CA, so the agent can detect an impostor."""
     impostor = ClusterAuthority()
     seen: list[bytes] = []
 
@@ -160,8 +162,10 @@ def b64(content: bytes) -> str:
 
 
 @pytest.mark.threat("T-23")
-def test_manager_token_releases_root_key_to_first_joiner_only(cluster: RunningCluster) -> None:
-    """A repeated request gets the same response, which only the first joiner can decrypt."""
+def test_only_first_manager_to_use_a_join_token_gets_the_root_encryption_key(
+    cluster: RunningCluster,
+):
+    """A replayed join request gets the same response, which only the first sender can decrypt."""
     root_key = Insider.from_cluster(cluster).contents.root_key.reveal()
     token = create_token(cluster, "manager")
     joiner = Joiner(cluster, token, "m-new")
@@ -212,7 +216,9 @@ def test_manager_join_logs_no_keys_and_cannot_be_repeated(cluster: RunningCluste
 
 
 @pytest.mark.threat("T-23")
-def test_pending_manager_cannot_list_secrets_or_create_tokens(cluster: RunningCluster) -> None:
+def test_manager_that_has_not_finished_joining_cannot_list_secrets_or_create_tokens(
+    cluster: RunningCluster,
+):
     joiner = Joiner(cluster, create_token(cluster, "manager"), "m-pending")
     credential = parse_credential(joiner.request_join().body, key_to_pem(joiner.key))
     for method, path in (("GET", "/v1/secrets"), ("GET", "/v1/managers"), ("POST", "/v1/tokens")):

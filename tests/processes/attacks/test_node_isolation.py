@@ -63,7 +63,7 @@ WAIT = "import sys; print('ready', flush=True); sys.stdin.read()"
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    """A node below a directory that every uid can enter, so that only the agent protects it."""
+    """A node in a directory that every uid can enter, so only the agent protects its files."""
     with reachable_directory() as directory:
         async with running_node(directory) as running:
             yield running
@@ -149,7 +149,7 @@ async def test_service_cannot_read_secrets_of_another_through_proc(node: Node) -
 
 @pytest.mark.threat("T-19")
 async def test_service_cannot_use_ptrace_or_leave_its_namespaces(node: Node) -> None:
-    """Outside the sandbox, the test checks only the calls that no host setting can forbid."""
+    """As a control, system calls that no host setting can forbid are also tried unsandboxed."""
     inside = json.loads((await node.run_python("red", SYSTEM_CALLS)).stdout)
     outside = json.loads((await run_outside(node.uids["red"], SYSTEM_CALLS)).stdout)
     assert set(inside.values()) == {errno.EPERM}

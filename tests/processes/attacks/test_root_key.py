@@ -48,7 +48,7 @@ async def decrypt_with_old_keys(engine: Engine, root_key: SecretBytes, keyring: 
 async def test_old_root_key_decrypts_nothing_after_root_key_rotation(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The attacker is a former admin with an old seal file, unlock key and copy of the store."""
+    """The attacker is a former admin who kept an old key file, unlock key and copy of the store."""
 
     async def attack(name: str) -> bytes:
         (tmp_path / name).mkdir()

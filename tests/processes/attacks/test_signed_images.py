@@ -1,4 +1,4 @@
-"""Signing policies on a real manager: through a rotation of its keys, a backup and a restore."""
+"""Image signing policies survive a real manager's key rotation, backup and restore."""
 
 import shutil
 
@@ -20,7 +20,7 @@ POLICY = "/v1/signing-policies/secret/password"
 
 
 def fetch_assigned_signatures(cluster, node):
-    """Return the teams' signatures that the manager sends to an agent that checks images."""
+    """Return the image signatures that the manager sends to an agent that verifies images."""
     session = RawSession(cluster.managers[0], node)
     try:
         session.hello(capabilities=(wire.SIGNED_IMAGES,))

@@ -63,7 +63,7 @@ def stolen(cluster: RunningCluster) -> Credential:
 
 
 def receive_until_snapshot(session: RawSession) -> list[wire.FromManager]:
-    """Return the messages up to the first snapshot."""
+    """Return the manager's messages up to the first snapshot of the node's assigned services."""
     messages: list[wire.FromManager] = []
     while not (messages and isinstance(messages[-1], wire.Snapshot)):
         message = session.receive()
@@ -137,7 +137,7 @@ def test_forged_session_messages_reveal_no_secret_of_another_node(
 def test_node_cannot_rejoin_with_forged_signature(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """`/v1/return` requires the old key's signature over the new CSR."""
+    """To rejoin through `/v1/return`, a node must sign its new CSR with its previous key."""
     leaf = base64.b64encode(ssl.PEM_cert_to_DER_cert(extract_leaf_pem(stolen.chain_pem))).decode()
     csr = make_csr(new_key())
     signed = sign_return_request(key_from_pem(stolen.key_pem), csr)
@@ -178,7 +178,7 @@ REQUESTED_PATHS: list[str] = []
 
 
 @pytest.mark.threat("T-08")
-def test_agent_rejects_false_manager_with_node_certificate(
+def test_agent_rejects_impostor_manager_that_presents_a_node_certificate(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
     agent = cluster.agents[1]
@@ -203,7 +203,7 @@ def test_agent_rejects_false_manager_with_node_certificate(
 
 
 @pytest.mark.threat("T-08")
-def test_cli_client_rejects_false_manager_with_node_certificate(
+def test_cli_rejects_impostor_manager_that_presents_a_node_certificate(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
     assert cluster.operator is not None
@@ -227,7 +227,7 @@ def test_cli_client_rejects_false_manager_with_node_certificate(
 
 
 @pytest.mark.threat("T-10")
-def test_removed_node_is_disconnected_and_ordered_to_wipe(cluster: RunningCluster) -> None:
+def test_removed_node_is_disconnected_and_told_to_erase_its_secrets(cluster: RunningCluster):
     """All of the node's connections end, although its certificate has not expired."""
     thief, _ = join_node(cluster, "n3")
     manager = cluster.managers[0]
@@ -291,7 +291,11 @@ def request_certificate(session: RawSession, credential: Credential) -> Credenti
 # tests/unit/api/test_limits_fair_shares.py keeps others served without a cluster around it.
 @pytest.mark.threat("T-72")
 def test_node_that_floods_manager_with_requests_can_be_removed(cluster: RunningCluster) -> None:
-    """Connections outlive a renewal, so five certificates could fill all of the request slots."""
+    """A node could try to block its own removal by occupying all of a manager's request slots.
+
+    Connections survive a certificate renewal, so the node opens more with each of five
+    certificates.
+    """
     thief, _ = join_node(cluster, "n5")
     api = cluster.managers[0].api
     session = RawSession(cluster.managers[0], thief)

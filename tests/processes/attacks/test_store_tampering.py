@@ -80,7 +80,7 @@ async def flip_last_bit(lab: StoreFixture, key: bytes) -> int:
 
 
 def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
-    """Assert that reading nodes fails, and return whether only node records have faults."""
+    """Assert that reading node records fails; return whether all other records are intact."""
     assert store.view.secrets.get("s") is not None
     with pytest.raises(IntegrityError, match="'node'"):
         store.view.nodes.get(damaged)
@@ -120,7 +120,7 @@ async def attack_copy(lab: StoreFixture, _store: SealedStore) -> int:
 
 
 async def attack_mislabel(lab: StoreFixture, _store: SealedStore) -> int:
-    """Store n2's record as n1, sealed with the real keys, as a bug in a manager might."""
+    """Store node n2's record under n1's id, validly encrypted, as a bug in a manager might."""
     key = lab.key(Kind.NODE, "n1")
     sealed = seal_record(
         lab.keyring,
@@ -191,10 +191,10 @@ class ForgingEngine(UnreliableEngine):
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("place", [0, 12, 20, 50, -1, None])
-async def test_manager_detects_that_engine_changed_its_write(
+async def test_manager_detects_that_storage_engine_altered_a_written_record(
     lab: StoreFixture, place: int | None
 ) -> None:
-    """The store skips decrypting its own write only if the watch returns identical bytes."""
+    """A manager may skip verifying its own write only if it reads back identical bytes."""
 
     def forge(sealed: bytes) -> bytes:
         changed = bytearray(sealed)
@@ -241,7 +241,7 @@ async def test_changing_any_byte_of_stored_record_is_detected(
 
 
 async def build_empty_store(lab: StoreFixture, store: SealedStore) -> SealedStore:
-    """Return a store with the same keys that has loaded no records, for opening single entries."""
+    """Return an empty store with the encryption keys of `store`, for decrypting single entries."""
     return SealedStore(
         lab.engine,
         store._cell,
@@ -256,7 +256,7 @@ async def build_empty_store(lab: StoreFixture, store: SealedStore) -> SealedStor
 
 
 @pytest.mark.threat("T-02")
-async def test_changing_any_byte_of_sealed_secret_value_is_detected(
+async def test_changing_any_byte_of_encrypted_secret_value_is_detected(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
@@ -276,7 +276,7 @@ async def test_changing_any_byte_of_sealed_secret_value_is_detected(
 @pytest.mark.threat("T-03")
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.threat("T-03")
-async def test_swapped_secret_values_are_not_issued(
+async def test_secret_values_swapped_in_the_store_are_not_sent_to_nodes(
     lab: StoreFixture, store: SealedStore, *, late: bool
 ) -> None:
     first_key, second_key = lab.key(Kind.SECRET_VALUE, "s/1"), lab.key(Kind.SECRET_VALUE, "s/2")
@@ -291,7 +291,7 @@ async def test_swapped_secret_values_are_not_issued(
 
 
 @pytest.mark.threat("T-03")
-async def test_secret_value_stored_as_another_version_is_refused(
+async def test_secret_value_copied_to_another_version_number_is_refused(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
@@ -345,7 +345,7 @@ async def test_replayed_older_record_is_refused_after_store_reload(
 
 
 @pytest.mark.threat("T-04")
-async def test_record_removed_and_replayed_while_watch_is_down_is_refused(
+async def test_record_deleted_and_written_back_while_manager_is_not_watching_is_refused(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     other = await lab.open("other")
@@ -398,7 +398,7 @@ async def remove_record(store: SealedStore, kind: Kind, record_id: str) -> None:
     ],
 )
 @pytest.mark.threat("T-04")
-async def test_removed_record_can_be_recreated_but_not_replayed(
+async def test_deleted_record_can_be_created_anew_but_its_old_ciphertext_is_refused(
     lab: StoreFixture, store: SealedStore, kind: Kind, record: Record
 ) -> None:
     key = lab.key(kind, record.id)

@@ -44,7 +44,7 @@ def shared() -> Iterator[Path]:
 def test_queued_command_never_runs_as_new_service_with_same_name(
     cluster: RunningCluster, shared: Path
 ) -> None:
-    """Red's on-change commands are queued behind a slow one when blue takes over the name `web`."""
+    """A service's on-change commands may still be queued when another team reuses its name."""
     (agent,) = cluster.agents
     took, goes_on = shared / "took", shared / "goes-on"
     script = (
@@ -108,7 +108,7 @@ while True:
 
 
 @pytest.mark.threat("T-58")
-def test_old_program_cannot_read_new_service_with_same_name(
+def test_program_of_removed_service_cannot_read_secrets_of_new_service_with_same_name(
     cluster: RunningCluster,
 ) -> None:
     """Both services have the same uid, so file permissions give no protection."""

@@ -182,7 +182,7 @@ def test_manager_refuses_certificate_signed_by_node_key(
 
 
 def sign_with(cluster: ClusterAuthority, node: Credential) -> Credential:
-    """Return an operator's leaf that a node has signed with its own key."""
+    """Return a forged operator certificate that is signed with a node's key."""
     leaf = cluster.issue(
         Kind.OPERATOR, "admin", authority=Authority(node.certificate, key_from_pem(node.key_pem))
     )
@@ -190,10 +190,10 @@ def sign_with(cluster: ClusterAuthority, node: Credential) -> Credential:
     return Credential(leaf.certificate, chain, leaf.key_pem)
 
 
-def test_client_chain_is_verified_only_up_to_control_ca(
+def test_client_chain_is_verified_only_up_to_the_intermediate_ca(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
-    """The listener does not trust the root CA, so it must accept partial chains."""
+    """The manager trusts an intermediate CA but not the root CA, so partial chains must pass."""
     node = cluster.issue(Kind.NODE)
     with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert call(cluster, server, node).status == 200
@@ -251,7 +251,7 @@ def request_with_session(
 @pytest.mark.threat("T-13")
 @pytest.mark.parametrize("tickets", [0, 2])
 @pytest.mark.control("T-13", without="cluster/pki/tls.py::server_context")
-def test_tls_resumption_does_not_admit_client_of_replaced_ca(
+def test_client_certified_by_a_replaced_ca_cannot_resume_its_tls_session(
     cluster: ClusterAuthority, manager: Credential, tickets: int
 ) -> None:
     """A resumed session skips the client certificate check, so session tickets must be off."""
@@ -313,7 +313,7 @@ def test_client_refuses_server_with_node_certificate(cluster: ClusterAuthority) 
 def test_client_refuses_server_without_manager_identity(
     cluster: ClusterAuthority, uris: list[str]
 ) -> None:
-    """The certificate has the right CA and key usage; only its SPIFFE id is wrong."""
+    """The server's certificate has a valid CA and key usage, but not a manager's SPIFFE id."""
     false = cluster.forge(uris, uses=[SERVER])
     with run_listener(respond_ok, build_context_as(cluster, false)) as server:
         with pytest.raises(PermissionDenied):
@@ -324,7 +324,7 @@ def test_client_refuses_server_without_manager_identity(
 
 
 @pytest.mark.threat("T-08")
-def test_service_certificate_cannot_serve_as_a_manager(cluster: ClusterAuthority) -> None:
+def test_service_certificate_cannot_be_used_to_impersonate_a_manager(cluster: ClusterAuthority):
     """Service certificates allow server authentication, but come from a different CA."""
     service = cluster.issue(Kind.SERVICE, "red")
     with run_listener(respond_ok, build_context_as(cluster, service)) as server:
@@ -350,8 +350,8 @@ def test_client_refuses_expired_manager_certificate(cluster: ClusterAuthority) -
 
 
 @pytest.mark.threat("T-11")
-def test_trust_bundle_of_impostor_fails_root_digest_check(cluster: ClusterAuthority) -> None:
-    """A joining node fetches the trust bundle over an unverified connection."""
+def test_impostors_ca_bundle_fails_the_check_against_the_root_ca_digest(cluster: ClusterAuthority):
+    """A joining node fetches the CA bundle over an unverified connection, so it must check it."""
     impostor = ClusterAuthority()
 
     async def give_bundle(scope: Scope, receive: Receive, send: Send) -> None:

@@ -39,10 +39,10 @@ async def founded(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster
 
 @pytest.mark.threat("T-90")
 @pytest.mark.control("T-90", without="cluster/seal/unlock.py::SealKey.for_keys")
-def test_removed_unlock_key_cannot_open_rewritten_seal_file(
+def test_removed_unlock_key_cannot_decrypt_the_managers_rewritten_key_file(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The attacker also knows the seal key from an old copy of the file."""
+    """An old copy of the file reveals its inner encryption key, so that key must change too."""
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     left, stays = UnlockKey.generate(entropy), UnlockKey.generate(entropy)
     present = create_seal_file(path, left, CONTENTS, entropy)
@@ -74,10 +74,10 @@ def test_removed_unlock_key_cannot_open_rewritten_seal_file(
 
 @pytest.mark.threat("T-91")
 @pytest.mark.control("T-91", without="cluster/seal/offline_key.py::open_sealed")
-def test_seal_file_forged_with_public_key_is_refused(
+def test_managers_key_file_forged_with_public_half_of_unlock_key_is_refused(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager that starts from a forged file would serve a store of the thief."""
+    """A manager that accepted the forged keys would serve a store that the attacker wrote."""
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     key = UnlockKey.generate(entropy)
     thief = UnlockKeyHalf(key.half.public_key, verifier=SecretBytes(bytes(32)))
@@ -103,7 +103,10 @@ def test_seal_file_forged_with_public_key_is_refused(
 async def test_manager_cannot_join_with_removed_unlock_key(
     founded: InitialisedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A join releases the root key, and the cluster record still has the first key's verifier."""
+    """A joining manager receives the root encryption key, so it must have a current unlock key.
+
+    The cluster still stores a verifier for its original unlock key, which must not be used.
+    """
     other = UnlockKey.generate(founded.entropy).half
     stored = founded.store.view.cluster.rows[CLUSTER_ID]
     keys = (unlock_key_entry("bob", other, 0.0, "ada"),)
@@ -120,7 +123,9 @@ async def test_manager_cannot_join_with_removed_unlock_key(
     assert (await build_admission(founded).admit(join_request, "127.0.0.2"))["sealed"]
 
 
-def test_seal_file_with_key_slots_of_another_file_is_refused(tmp_path: Path, seed: int) -> None:
+def test_managers_key_file_with_key_slots_copied_from_another_file_is_refused(
+    tmp_path: Path, seed: int
+):
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     keys = [UnlockKey.generate(entropy) for _ in range(2)]
     halves = [key.half for key in keys]

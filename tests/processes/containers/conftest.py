@@ -1,3 +1,3 @@
-"""Tests in Debian's Docker 20.10."""
+"""Fixtures for the tests that run on Debian's Docker 20.10."""
 
 from tests.harness.containers.fixtures import *  # noqa: F403

@@ -30,7 +30,7 @@ def example() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("example")
-def test_demo_tutorial_works_and_leaves_the_small_cluster_unchanged() -> None:
+def test_demo_tutorial_works_without_affecting_another_cluster_on_the_same_docker() -> None:
     containers, volumes = list_project_containers(CLUSTER), ok("docker volume ls -q")
     tutorial.follow_page()
     assert list_project_containers(CLUSTER) == containers
@@ -59,7 +59,7 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_application_comes_back_after_a_power_cut_without_a_command() -> None:
+def test_application_restarts_automatically_after_a_power_cut() -> None:
     wait_until(is_web_connected, "the database is initialised")
     run_manual_section("small-cluster#unlock-without-a-person")
     DockerHost().power_cut()

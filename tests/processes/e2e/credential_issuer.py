@@ -1,4 +1,4 @@
-"""Run the lab's third-party API, with a rotation hook that changes its credentials."""
+"""Run the lab's sample external API, with a rotation hook that changes its credentials."""
 
 import contextlib
 import subprocess
@@ -23,7 +23,7 @@ echo "$call" | {python} -I {api} hook {base}/console
 
 
 class CredentialIssuer:
-    """The lab's third-party API, and a rotation hook that tests can pause at each action."""
+    """The lab's sample external API, and a rotation hook that tests can pause at each action."""
 
     def __init__(self, base: Path) -> None:
         self.base = base

@@ -47,9 +47,10 @@ def _is_serving(machine: Machine, command: str) -> bool:
 
 
 def install_cluster(site: MachineNetwork) -> None:
-    """Follow the pages on installing: one machine, its reboot, two nodes and two more managers.
+    """Follow the installation guides: set up a machine, reboot it, add two nodes and two managers.
 
-    These machines have no systemd, so the steps by hand stand in for setup (see test_setup.py).
+    These machines have no systemd, so the manual steps replace `strongroom setup`, which
+    test_setup.py covers.
     """
     first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
     nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
@@ -101,7 +102,7 @@ def _list_install_commands(place: str) -> list[str]:
 
 
 def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
-    """Start both daemons again, without the files that were in memory."""
+    """Simulate a reboot: restart the manager and the agent without their in-memory files."""
     manager, agent = machine.started
     machine.end("")
     machine.ok("umount /run/strongroom-agent/secrets/web")
@@ -121,7 +122,7 @@ def _join_manager(machine: Machine, setup: str) -> None:
 
 
 def create_single_manager_site(home: Path) -> MachineNetwork:
-    """Return a site of one machine, whose manager uses SQLite and has a rotation hook."""
+    """Return a one-machine test cluster, whose manager uses SQLite and has a rotation hook."""
     site = MachineNetwork(home)
     machine = site.add("s1", "10.0.0.21")
     hooks = home / "hooks"

@@ -43,7 +43,7 @@ class RightsSite:
         return "--admin-socket", str(self.cluster.managers[0].admin_socket)
 
     def add_operator(self, name: str, role: str, *flags: str) -> None:
-        """Add an operator, and enrol them in a context of their name."""
+        """Add and enrol an operator, and save their login as the CLI context `name`."""
         self.shell.ok("operator", "add", name, "--role", role, "--output", f"{name}.token", *flags)
         assert self.try_enrol(f"{name}.token", name)
 
@@ -92,8 +92,7 @@ class RightsSite:
         return set(filter(opens, key_files))
 
     def try_unlock(self, key_file: str) -> bool:
-        """Restart the manager; return whether the key unlocks it. The manager always ends
-        unlocked."""
+        """Restart the manager; return whether `key_file` unlocks it. It always ends unlocked."""
         (manager,) = self.cluster.managers
         manager.stop()
         manager.start()

@@ -73,7 +73,9 @@ def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent, run, tmp_path):
+def test_adopt_apply_delivers_the_secrets_and_a_second_run_changes_nothing(
+    admin, agent, run, tmp_path
+):
     shop = write_project(tmp_path / "shop")
     (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
     (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
@@ -144,7 +146,7 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent
 def test_adopt_refuses_existing_objects_that_it_did_not_create(
     admin, agent, run, tmp_path, monkeypatch
 ):
-    """Without the ownership check, the password goes to a service that somebody else created."""
+    """Otherwise `adopt` would give the password to a same-named service of somebody else."""
     blog = write_project(tmp_path / "blog")
     admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
     admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
@@ -163,7 +165,9 @@ def test_adopt_refuses_existing_objects_that_it_did_not_create(
     assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
-def test_adopt_refuses_service_with_health_command_or_other_labels(admin, run, tmp_path):
+def test_adopt_refuses_existing_service_with_a_health_command_or_different_labels(
+    admin, run, tmp_path
+):
     wiki = write_project(tmp_path / "wiki")
     apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
     assert run(*apply, "team=blue")[0] == 0
@@ -206,14 +210,14 @@ def test_adopt_errors_contain_no_secret_value(run, tmp_path, monkeypatch, capfd)
     assert PASSWORD in capfd.readouterr().err
 
 
-def test_a_rotation_warns_if_the_database_reads_the_value_once(admin, run, tmp_path):
+def test_rotation_warns_if_the_database_reads_its_password_only_once(admin, run, tmp_path):
     assert run("compose", "adopt", write_project(tmp_path / "once"), "--apply")[0] == 0
     rotate = ("secret", "rotate", "once-db-password", "--detach")
     assert "only once" in admin.run(*rotate[:-1], "-", stdin=b"by hand").stderr
     assert "only once" in admin.run(*rotate, "--generate", "password").stderr
 
 
-def test_a_rotation_warns_if_the_value_may_encrypt_data(admin, run, tmp_path):
+def test_rotation_warns_if_the_secret_looks_like_a_data_encryption_key(admin, run, tmp_path):
     flow = write_project(tmp_path / "flow")
     (flow / "compose.yaml").write_text(COMPOSE.replace("DB_PASSWORD", "FERNET_KEY"))
     (flow / ".env").write_text("FERNET_KEY=c4n4ry-key\n")
@@ -243,7 +247,7 @@ def test_second_adopt_applies_an_edited_url_but_not_an_edited_password(agent, ru
 def test_adopt_merges_secrets_only_if_their_values_are_known_to_match(
     admin, agent, run, tmp_path, monkeypatch
 ):
-    """Without the comparison of values, the client service gets the superuser's new password."""
+    """Merging unequal secrets could give a database client the superuser's new password."""
     news = write_project(tmp_path / "news", "c4n4ry/url")
     apply = ("compose", "adopt", news, "--apply")
     assert "have the same value" in run(*apply)[1]
@@ -257,7 +261,9 @@ def test_adopt_merges_secrets_only_if_their_values_are_known_to_match(
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
 
 
-def test_adopt_updates_the_wrapper_script_after_a_url_is_edited(admin, agent, run, tmp_path):
+def test_rerun_of_adopt_updates_its_generated_wrapper_script_after_a_url_is_edited(
+    admin, agent, run, tmp_path
+):
     # There is no engine: every image has a shell, and no container exists.
     docker = Path(os.get_exec_path()[0], "docker")
     docker.write_text('#!/bin/sh\n[ $1 != image ] || echo "[{}]"\n[ $1 != compose ]\n')
@@ -335,7 +341,7 @@ def test_hook_network_flag_adds_a_network_and_keeps_existing_ones(
 
 
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
-def test_restart_on_change_flag_gives_wrapped_services_a_restarting_volume(
+def test_restart_on_change_flag_sets_restart_option_on_adopted_services_volumes(
     run, tmp_path, monkeypatch, state
 ):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
@@ -376,7 +382,7 @@ def test_restart_on_change_flag_gives_wrapped_services_a_restarting_volume(
 
 
 def test_commands_suggested_by_adopt_work_from_another_directory(admin, agent, tmp_path, run):
-    """The project has its own override file, and a space in its path."""
+    """The commands must also work with an existing compose override and a space in the path."""
     wiki = write_project(tmp_path / "my files/wiki", "c4n4ry/url")
     (wiki / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
 

@@ -143,7 +143,7 @@ def test_exec_runs_unprivileged_and_sees_only_its_own_secrets(
     assert int(facts["CapEff"], 16) == 0
 
 
-def test_each_rotation_sends_one_on_change_signal(
+def test_program_is_signalled_once_for_each_rotation_of_its_secret(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
     cluster.create_secret("signalled", b"one")
@@ -221,7 +221,7 @@ def test_failed_health_check_is_reported_even_after_an_agent_restart(
     wait_until(lambda: fetch_health() == (3, "healthy", ""), "the next one is taken")
 
 
-def test_killing_the_agent_ends_a_health_check_but_not_the_program(
+def test_killing_the_agent_ends_a_running_health_check_but_not_the_services_program(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
     place = cluster.base / "hung"
@@ -267,7 +267,7 @@ def test_a_stopped_agent_keeps_the_files_of_its_services(
 
 
 def test_join_reports_unwritable_stdout_and_can_be_repeated(cluster: RunningCluster) -> None:
-    """The first attempt joins the node, and fails only to print the node's id."""
+    """A join that cannot print the node's id has still joined the node, so a retry must succeed."""
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     argv = [
         cluster.agents[0].argv[0], "join", "--name", "unheard",

@@ -67,13 +67,13 @@ def test_mutual_tls_never_fails_during_a_workload_ca_rotation() -> None:
 
 
 def read_control_cas(agent: AgentProcess) -> tuple[bytes, ...]:
-    """Return the control authorities that a node trusts."""
+    """Return the CAs that a node trusts for the certificates of cluster members."""
     return Credential.load_from_node(agent.data_dir).control
 
 
 @pytest.mark.threat("T-94")
 @pytest.mark.parametrize("role", ["control", pytest.param("root", marks=pytest.mark.long)])
-def test_secrets_are_delivered_during_a_control_or_root_ca_rotation(role: str) -> None:
+def test_secrets_are_delivered_while_the_control_ca_or_root_ca_is_rotated(role: str) -> None:
     """The rotation waits for an offline node, and a killed manager catches up later."""
     with empty_cluster("etcd") as cluster:
         cluster.initialise(3, service_ttl_s=TTL_S)

@@ -40,7 +40,7 @@ class Job(CommandLine):
             (self.home / name).write_bytes(content)
 
     def provision(self, code=0):
-        """Run the script, and return its standard error."""
+        """Run the provisioning script, expect exit code `code`, and return its standard error."""
         done = self.run_program("bash", "provision.sh")
         assert done.code == code, done
         return done.stderr
@@ -57,9 +57,10 @@ class Job(CommandLine):
 
 
 def install_command(directory, preload):
-    """Provide a `strongroom` that loads libfaketime, so that the script's shell need not.
+    """Install a `strongroom` wrapper that loads libfaketime for that command only.
 
-    Under a shell that loads it, a child sometimes fails because their shared semaphore is gone.
+    If the calling shell loaded libfaketime, its children would sometimes fail, because the
+    semaphore that they share is gone.
     """
     directory.mkdir()
     command = directory / "strongroom"
@@ -73,7 +74,7 @@ def type_line(shell, line):
     return done.stdout
 
 
-def test_rerun_of_provisioning_script_adds_no_version_and_keeps_rollbacks():
+def test_rerun_of_provisioning_script_adds_no_secret_version_so_rollback_still_works():
     with running_cluster(agents=1) as cluster:
         job = Job(cluster)
         job.provision()
@@ -92,7 +93,7 @@ def test_rerun_of_provisioning_script_adds_no_version_and_keeps_rollbacks():
 
 
 def go_to_day(cluster, clock, day):
-    """Move every clock. The daemons restart, because their timers do not see the jump."""
+    """Set all fake clocks to `day`, and restart the daemons, whose timers do not see the jump."""
     (manager,), (agent,) = cluster.managers, cluster.agents
     agent.stop()
     agent.lose_power()
@@ -132,7 +133,7 @@ def test_provisioning_works_for_90_days_and_reports_certificate_renewals(tmp_pat
 
 
 @pytest.mark.long
-def test_job_with_a_stale_context_copy_is_warned_of_its_expiry_date(tmp_path):
+def test_ci_job_that_discards_renewed_certificates_is_warned_of_the_expiry_date(tmp_path):
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job = Job(cluster)

@@ -6,7 +6,7 @@ from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster, wait_until
 
 
-def test_backup_without_quorum_has_secrets_and_other_managers_audit_exports() -> None:
+def test_backup_made_without_quorum_includes_secrets_and_exported_audit_logs() -> None:
     with running_cluster(managers=2, engine="etcd") as cluster:
         lost, survivor = cluster.managers  # the first one has the duties
         shell = CommandLine(cluster.base / "operator", cluster.env)

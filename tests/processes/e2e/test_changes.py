@@ -119,7 +119,7 @@ def inspect_service(shell, name):
     return {key: shown[key] for key in ("spec", "previous_spec", "spec_number")}
 
 
-def test_update_cases_cover_every_spec_flag_of_service_update():
+def test_every_settings_flag_of_service_update_has_a_test_case():
     parsers = {leaf.prog: leaf for pair in operator_parsers() for leaf, _ in leaves(*pair)}
     used = set(" ".join([CREATE, *UPDATES]).split())
     flags = actions_of(parsers["strongroom service update"])
@@ -128,7 +128,9 @@ def test_update_cases_cover_every_spec_flag_of_service_update():
 
 
 @pytest.mark.parametrize(("number", "flags"), list(enumerate(UPDATES)), ids=range(len(UPDATES)))
-def test_service_update_matches_its_dry_run_and_undo_restores_the_spec(shell, number, flags):
+def test_service_update_matches_its_dry_run_and_its_suggested_undo_command_works(
+    shell, number, flags
+):
     name = f"web{number}"
     run_for_notes(shell, f"service create {name} {CREATE}")
     before = inspect_service(shell, name)
@@ -143,7 +145,7 @@ def test_service_update_matches_its_dry_run_and_undo_restores_the_spec(shell, nu
     assert inspect_service(shell, name)["spec"] == before["spec"]
 
 
-def test_update_to_an_equivalent_spec_reports_no_change_and_no_undo(shell):
+def test_update_to_equivalent_settings_reports_no_change_and_suggests_no_undo(shell):
     run_for_notes(shell, f"service create same {CREATE} --on-change-timeout 10")
     flags = "--secret-add source=tls,target=tls,mode=400 --constraint 'node.name != n9'"
     assert "nothing to change" in shell.ok(*shlex.split(f"service update same {flags} --dry-run"))
@@ -157,7 +159,7 @@ def test_dry_run_fails_with_the_same_error_as_the_real_command(shell):
         assert real.startswith(dry.partition(" (request")[0].strip())
 
 
-def test_quiet_and_json_modes_print_no_change_notes_except_in_a_dry_run(shell):
+def test_quiet_and_json_modes_print_no_summary_of_changes_except_in_a_dry_run(shell):
     run_for_notes(shell, "service create quiet --secret db --detach")
     assert run_for_notes(shell, "service update quiet --secret api --detach -q") == []
     assert run_for_notes(shell, "service rollback quiet --detach --format json") == []
@@ -184,7 +186,7 @@ def test_no_undo_is_offered_if_a_rollback_would_not_restore_everything(shell, fl
     assert inspect_service(shell, name)["spec"] != before
 
 
-def test_no_undo_is_offered_if_the_operator_may_not_restore_a_label(cluster, shell):
+def test_no_undo_is_offered_if_operator_lacks_permission_to_restore_a_removed_label(cluster, shell):
     token = shell.ok("operator", "add", "dan", "--role", "deployer", "--label", "team=shop")
     join = cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, "--context", "dan", stdin=token.encode())
@@ -198,7 +200,7 @@ def test_no_undo_is_offered_if_the_operator_may_not_restore_a_label(cluster, she
     shell.refused(3, "service", "rollback", "dans", "--context", "dan")
 
 
-def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
+def test_team_update_lists_its_changes_and_its_suggested_undo_command_works(shell):
     for name in ("alice", "bob", "carol"):
         shell.ok("operator", "add", name, "--role", "member")
     run_for_notes(shell, "secret create till --generate hex --label app=till")

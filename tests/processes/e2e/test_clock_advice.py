@@ -41,7 +41,7 @@ def test_an_admin_replaces_a_certificate_that_is_not_valid_yet():
         admin.ok("secret", "ls")
 
 
-def test_commands_suggested_by_status_readmit_a_long_expired_node():
+def test_commands_suggested_by_status_reconnect_node_with_long_expired_certificate():
     with running_cluster(agents=1) as cluster:
         admin, (agent,) = open_admin_shell(cluster), cluster.agents
         agent.stop()

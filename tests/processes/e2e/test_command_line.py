@@ -40,7 +40,7 @@ class CommandLineSite:
 
     @property
     def join_address(self) -> str:
-        """The manager's join listener."""
+        """The address at which the manager accepts join requests."""
         return self.cluster.managers[0].join
 
     def open_shell(self, name: str) -> CommandLine:
@@ -155,7 +155,7 @@ def test_documented_export_commands_return_the_stored_values(site: CommandLineSi
     admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
 
 
-def test_compose_up_and_down_manage_only_their_own_projects_service(site: CommandLineSite) -> None:
+def test_compose_up_and_down_do_not_affect_services_of_other_projects(site: CommandLineSite):
     admin = site.admin
 
     def call(verb: str, *options: str, project: str = "shop") -> tuple[int, list[tuple[str, str]]]:
@@ -193,7 +193,7 @@ def test_compose_up_and_down_manage_only_their_own_projects_service(site: Comman
     assert "shop" not in admin.ok("service", "ls", "-q").split()
 
 
-def test_config_examples_print_the_documented_output_and_update_the_file(
+def test_documented_config_commands_print_the_shown_output_and_update_the_config_file(
     site: CommandLineSite,
 ) -> None:
     admin = site.admin
@@ -210,7 +210,7 @@ def test_config_examples_print_the_documented_output_and_update_the_file(
     assert admin.ok("config", "rm", "nginx-2") == "config nginx-2 removed\n"
 
 
-def test_documented_template_renders_the_secret_and_follows_a_rotation(
+def test_documented_template_renders_the_secret_and_is_updated_after_a_rotation(
     site: CommandLineSite,
 ) -> None:
     for command, quoted in list_documented_commands("secrets#a-secret-inside-a-config-file"):
@@ -303,7 +303,7 @@ def test_commands_create_deliver_rotate_and_remove_a_secret(site: CommandLineSit
 def test_exit_codes_distinguish_refusal_bad_usage_and_unreachable_manager(
     site: CommandLineSite,
 ) -> None:
-    """test_waiting.py covers exit code 4."""
+    """The remaining exit code, 4, is tested in test_waiting.py."""
     admin = site.admin
     assert "secret ls" in admin.refused(1, "secret", "inspect", "nothing")
     assert "--help" in admin.refused(2, "secret", "frobnicate")
@@ -347,7 +347,7 @@ def test_unlock_with_the_wrong_key_is_refused(site: CommandLineSite) -> None:
     site.admin.ok("secret", "ls")
 
 
-def test_init_is_refused_over_existing_data(site: CommandLineSite) -> None:
+def test_init_is_refused_if_the_manager_already_has_data(site: CommandLineSite) -> None:
     admin = site.admin
     flags = ("init", "--engine", "sqlite", "--admin-socket", site.admin_socket)
     refused = admin.refused(
@@ -360,8 +360,8 @@ def test_init_is_refused_over_existing_data(site: CommandLineSite) -> None:
     assert "context" in admin.refused(1, *flags, "--unlock-key-file", key)
 
 
-def test_removed_join_token_is_unlisted_and_admits_no_node(site: CommandLineSite) -> None:
-    """On SQLite, a request for a manager token is also refused, with the advice to migrate."""
+def test_removed_join_token_is_no_longer_listed_or_accepted(site: CommandLineSite) -> None:
+    """Also checks that a cluster on SQLite creates no manager join token, and advises migrating."""
     admin = site.admin
     token = admin.ok("token", "create", "--role", "worker", "--ttl", "10m", "--uses", "2")
     assert re.fullmatch(r"SRTKN-1-\S+\n", token)
@@ -379,7 +379,7 @@ def test_removed_join_token_is_unlisted_and_admits_no_node(site: CommandLineSite
     assert "strongroom store migrate" in admin.refused(1, "token", "create", "--role", "manager")
 
 
-def test_operator_roles_limit_commands_and_removal_ends_access(site: CommandLineSite) -> None:
+def test_operator_can_run_only_commands_of_their_role_and_none_once_removed(site: CommandLineSite):
     admin = site.admin
     admin.ok("secret", "create", "web-key", "-", "--label", "app=web", stdin=b"w")
     admin.ok("secret", "create", "ops-key", "-", "--label", "app=ops", stdin=b"o")
@@ -411,7 +411,7 @@ def test_operator_roles_limit_commands_and_removal_ends_access(site: CommandLine
     dirk.refused(3, "secret", "ls")
 
 
-def test_removed_services_name_is_reserved_for_its_team_until_released(
+def test_name_of_removed_service_stays_reserved_for_its_team_until_released(
     site: CommandLineSite,
 ) -> None:
     admin = site.admin
@@ -441,7 +441,9 @@ def test_removed_services_name_is_reserved_for_its_team_until_released(
     assert "pay" not in admin.ok("service", "names", "-q").split()  # others of this file are kept
 
 
-def test_contexts_have_private_files_and_can_be_selected_and_removed(site: CommandLineSite) -> None:
+def test_cli_contexts_are_saved_in_private_files_and_can_be_selected_and_removed(
+    site: CommandLineSite,
+):
     shell = site.open_shell("contexts")
     socket = site.admin_socket
     for name in ("one", "two"):
@@ -479,7 +481,7 @@ def test_status_and_node_commands_show_the_cluster_state(site: CommandLineSite) 
 
 
 def test_backup_is_restored_into_an_empty_manager(site: CommandLineSite) -> None:
-    """The restored cluster serves the node's running services once the node is admitted.
+    """After a restore, a node's running services are served again once an admin approves the node.
 
     This test replaces the shared cluster, so it must be the last in this file.
     """

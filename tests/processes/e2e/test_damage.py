@@ -26,7 +26,7 @@ REPORT = "stored data of kind secret failed its integrity check (map)"
 
 @pytest.fixture
 def cluster() -> Iterator[RunningCluster]:
-    """`web` uses the secret `map`, whose record is the largest; `api` uses `key`."""
+    """A cluster where service `web` uses `map`, the largest secret, and `api` uses `key`."""
     with running_cluster(managers=3, agents=1, engine="etcd") as running:
         shell = open_admin_shell(running)
         labels = (f"--label={number:064}={number:0128}" for number in range(32))
@@ -122,8 +122,10 @@ def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
     assert first.admin("GET", "/admin/status").body["ready"]
 
 
-def test_intact_managers_take_over_and_the_damaged_one_is_replaced(cluster: RunningCluster) -> None:
-    """Two managers restart after the record is restored, so only the third reports damage."""
+def test_intact_managers_take_over_from_one_with_damaged_data_until_it_is_replaced(
+    cluster: RunningCluster,
+):
+    """So that only one manager sees damage, the test repairs the record and restarts the rest."""
     shell, (agent,) = open_admin_shell(cluster), cluster.agents
     damaged = wait_until(
         lambda: next(

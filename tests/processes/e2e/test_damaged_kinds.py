@@ -142,7 +142,9 @@ class DamageTrial:
             await life.stop()
 
     async def unlock(self, life: Lifecycle) -> None:
-        """Unlock, and wait until the store is checked and the duties run."""
+        """Unlock the manager, and wait until it has verified its store and runs its background
+        jobs.
+        """
         async with asyncio.timeout(TIMEOUT_S):
             async for _ in life.unlock(UnlockRequest(unlock_key=self.filled.unlock_key)):
                 pass
@@ -153,7 +155,7 @@ class DamageTrial:
                 await asyncio.sleep(0.01)
 
     async def damage(self, store: SealedStore, kind: str) -> None:
-        """Change a bit of a record, or forge one if the store has none of this kind."""
+        """Flip one bit in a stored record of this kind, or forge such a record if there is none."""
         key = self._choose_key(store, kind)
         entries = (await store.engine.list_page(key, limit=1)).entries
         value = entries[0].value if entries else b"forged"
@@ -163,7 +165,9 @@ class DamageTrial:
         await store.view.wait_for(outcome.revision, TIMEOUT_S)
 
     def _choose_key(self, store: SealedStore, kind: str) -> bytes:
-        """Return the engine key of the record to damage, preferring n1, db, web or the admin."""
+        """Return the storage key of a record to damage, preferably that of `n1`, `db`, `web` or
+        `admin`.
+        """
         view, keyring = store.view, store.keyring
         db, web = view.secret_by_name("db").record, view.service_by_name("web").record
         if kind == "keyring":
@@ -211,7 +215,7 @@ class DamageTrial:
         return refused
 
     async def try_evict(self, life: Lifecycle, name: str) -> bool:
-        """Remove a node as root, by its id; return whether that worked."""
+        """Try to remove the node `name` as the local root user; return whether that worked."""
         node_id = self.filled.nodes[name]
         context = RequestContext(LOCAL_ROOT, self.entropy.id(), "digest")
         try:
@@ -266,7 +270,7 @@ def test_recovery_page_documents_each_kind_of_damaged_record(kind: str) -> None:
 @pytest.mark.threat("T-02")
 @pytest.mark.needs_root
 @pytest.mark.parametrize("kind", KINDS)
-def test_manager_survives_damage_while_running_and_at_its_start(
+def test_manager_survives_a_corrupt_record_both_while_running_and_at_startup(
     filled: PopulatedStore, tmp_path: Path, kind: str
 ) -> None:
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
@@ -286,9 +290,9 @@ async def try_broken_present_chain(trial: DamageTrial) -> None:
 
 
 @pytest.mark.needs_root
-def test_broken_current_audit_chain_refuses_all_operators_after_restart(
+def test_manager_restarted_with_corrupt_audit_log_refuses_all_operators(
     filled: PopulatedStore, tmp_path: Path
 ) -> None:
-    """The broken chain could hide an operator's removal. Root can still read the status."""
+    """A damaged audit log could hide an operator's removal. Local root still gets the status."""
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
         runner.run(try_broken_present_chain(DamageTrial(filled, tmp_path)))

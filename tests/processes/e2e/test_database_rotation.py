@@ -51,7 +51,7 @@ def on_redis() -> Iterator[tuple[dict[str, str], Admits]]:
 
 
 @pytest.mark.parametrize("on", [on_postgresql, on_mariadb, on_redis], ids=lambda on: on.__name__)
-def test_no_login_is_refused_during_rotations(
+def test_no_database_login_fails_during_password_rotations(
     on: Callable[[], contextlib.AbstractContextManager[tuple[dict[str, str], Admits]]],
 ) -> None:
     with on() as (fields, admits), empty_cluster("sqlite") as cluster:
@@ -98,7 +98,7 @@ PERIOD_S, OVERLAP_S = 400, 100
 
 
 class Application(threading.Thread):
-    """Opens a connection for each query, with the URL that its file has at that time."""
+    """A database client that rereads its URL from a file, and reconnects, for each query."""
 
     def __init__(self, server: PostgreSQL, file: Path) -> None:
         super().__init__()
@@ -122,7 +122,7 @@ class Application(threading.Thread):
 
 
 def set_up_existing_database(server: PostgreSQL) -> None:
-    """Create an application's role with a password and a schema, and the hook's login role."""
+    """Create an application's database role and schema, and a role for the rotation hook."""
     password = HOOK_PASSWORD.replace("'", "''")
     server.query(
         "CREATE ROLE web LOGIN PASSWORD 'first'; ALTER ROLE web SET search_path = shop;"
@@ -140,9 +140,10 @@ def set_up_existing_database(server: PostgreSQL) -> None:
 
 
 def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> None:
-    """Create a secret that the hook rotates, and a service with a template of the database URL.
+    """Create a secret with a rotation hook, and a service with a template of the database URL.
 
-    First check that the hook's test rejects the role's existing password as the secret's value.
+    First check that `hook test` rejects the database role's existing password as the secret's
+    value.
     """
     cluster.create_secret("db-password", b"first")
     assert "is an ordinary password" in cluster.ok("POST", "/v1/hooks/db/test")["problem"]
@@ -159,8 +160,8 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 
 
 @pytest.mark.long
-def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
-    """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
+def test_login_with_templated_database_url_never_fails_during_scheduled_rotations() -> None:
+    """The test only advances the manager's date; the schedule rotates and retires each password."""
     require_faketime()
     with run_postgresql() as server, empty_cluster("sqlite") as cluster:
         set_up_existing_database(server)

@@ -1,7 +1,7 @@
-"""Every declared operation succeeds once at a real manager, and its response fits its declaration.
+"""Calls every API operation on a real manager, and checks the response against the OpenAPI schema.
 
-The helpers validate each response (`api_schema` of the harness). A new operation is covered by
-its row in the authorisation test if that call succeeds for an admin; otherwise add a call here.
+The harness module `api_schema` validates each response. A new operation is covered automatically if
+its request in the authorisation table succeeds for an admin; otherwise add a call here.
 """
 
 import time

@@ -52,7 +52,7 @@ def start_idle(user, prepare=""):
 
 
 @pytest.mark.threat("T-128")
-def test_dev_shell_ignores_a_context_selected_in_bashrc(user):
+def test_dev_shell_ignores_a_cluster_context_selected_in_bashrc(user):
     own = user.home / ".config/strongroom/contexts/production.json"
     own.parent.mkdir(parents=True)
     own.write_text("reading this would fail")
@@ -83,7 +83,7 @@ def test_dev_shell_ignores_a_context_selected_in_bashrc(user):
     assert own.read_text() == "reading this would fail"
 
 
-def test_example_of_the_help_prints_the_secret(user):
+def test_example_in_dev_help_text_prints_the_secret(user):
     shown = subprocess.check_output([STRONGROOM, "--help"], text=True)
     start, *commands = re.findall(r"^  (strongroom.*)", shown.replace("\\\n", ""), re.MULTILINE)
     assert start == "strongroom dev"
@@ -138,7 +138,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
 
 
 @pytest.mark.parametrize("account", [WITHOUT_ROOT, ()], ids=["ordinary", "caller"])
-def test_program_is_restarted_with_each_new_value(user, account):
+def test_program_is_restarted_with_each_new_secret_value(user, account):
     script = """
 printf first | strongroom secret create KEY >&2
 strongroom service create web --secret KEY >&2
@@ -157,7 +157,7 @@ cat seen
     assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
-def test_dev_only_warns_on_an_emulator_without_subreaper_support(user):
+def test_dev_warns_but_runs_on_an_emulator_without_subreaper_support(user):
     script = f"""{CREATE}
 strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 """
@@ -170,7 +170,7 @@ strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
-def test_dev_as_root_passes_stdio_isolates_services_and_listens_on_loopback(user):
+def test_dev_run_as_root_isolates_services_and_listens_on_loopback(user):
     (example,) = read_page_commands("dev#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
@@ -227,7 +227,7 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 
 @pytest.mark.needs_root
-def test_dev_without_noswap_advises_swapoff_and_isolates_once_swap_is_off(user):
+def test_dev_on_kernel_without_noswap_mounts_isolates_services_only_if_swap_is_off(user):
     script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
     done = run_script(user, script, without_noswap(user.home, has_swap=True))
     assert done.returncode == 0, done.stderr
@@ -242,7 +242,7 @@ def test_dev_without_noswap_advises_swapoff_and_isolates_once_swap_is_off(user):
 
 
 @pytest.mark.needs_root
-def test_dev_without_the_right_to_mount_does_not_advise_swapoff(user):
+def test_dev_without_mount_permission_does_not_suggest_disabling_swap(user):
     done = run_script(user, "true", (*without_noswap(user.home, has_swap=True), *NO_NAMESPACES))
     assert done.returncode == 0, done.stderr
     assert "right to mount" in done.stderr
@@ -251,7 +251,7 @@ def test_dev_without_the_right_to_mount_does_not_advise_swapoff(user):
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
-def test_next_start_removes_a_killed_cluster_and_leaves_a_running_one(user):
+def test_starting_dev_cleans_up_killed_dev_clusters_but_not_running_ones(user):
     running, its_directory = start_idle(user, CREATE)
     processes = set(user.find_processes())
     killed, abandoned = start_idle(user, CREATE)
@@ -319,7 +319,9 @@ def test_command_under_dev_receives_signals_and_obeys_job_control(user, through_
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("is_isolated", [False, True])
-def test_exec_searches_callers_path_and_reports_inaccessible_programs(user, is_isolated):
+def test_exec_searches_the_callers_path_variable_and_reports_inaccessible_programs(
+    user, is_isolated
+):
     with reachable_directory() as base:
         script = f"""{CREATE}
 cd {base}; mkdir -m 755 open; mkdir -m 700 closed
@@ -338,7 +340,7 @@ strongroom-agent exec --service web -- no-such-program
     assert (f"skipping {base}/closed/uname" in done.stderr) == is_isolated
 
 
-def test_ctrl_c_ends_a_loop_around_dev(user):
+def test_ctrl_c_ends_a_shell_loop_that_runs_dev(user):
     Job(user, [STRONGROOM, "dev", "-q", "--"], "for round in 1 2; do {}; done").check_interrupt()
 
 
@@ -352,7 +354,7 @@ def test_dev_cleans_up_after_ctrl_c_during_startup(user):
     assert not (user.home / "ran").exists()
 
 
-def test_manager_that_ends_during_the_start_is_reported(user):
+def test_dev_reports_a_manager_that_exits_during_startup(user):
     process = user.start(STRONGROOM, "dev", "--", "touch", "ran")
     wait_until(lambda: list(user.runtime.glob("*/log/agent.log")), "the manager is started")
     (supervisor,) = list_children(process.pid)

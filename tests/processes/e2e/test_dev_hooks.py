@@ -18,7 +18,7 @@ cp "$STRONGROOM_DEV/secrets/web/db" new
 """
 
 
-def test_rotate_sets_the_redis_password_after_the_hook_failed_at_creation(user):
+def test_rotate_sets_redis_password_after_rotation_hook_failed_during_secret_create(user):
     with run_redis("user web off") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -41,7 +41,7 @@ def test_rotate_sets_the_redis_password_after_the_hook_failed_at_creation(user):
         assert not redis_admits(server, "web", (user.home / "old").read_text())
 
 
-def test_unprivileged_user_can_run_hooks_from_their_own_directory(user):
+def test_unprivileged_user_can_run_rotation_hooks_from_their_own_directory(user):
     hook = user.home / "hooks/party"
     hook.parent.mkdir(mode=0o700)
     hook.write_text(f"#!/bin/sh\ncat >{user.home}/last-call\n")
@@ -63,7 +63,7 @@ def test_unprivileged_user_can_run_hooks_from_their_own_directory(user):
     assert hook.exists()
 
 
-def test_a_missing_hook_directory_is_refused(user):
+def test_dev_refuses_a_nonexistent_rotation_hook_directory(user):
     code, errors = run_dev(user, "true", flags=("--hook-directory", "missing"))
     assert code == 2
     assert "--hook-directory takes a directory that exists" in errors

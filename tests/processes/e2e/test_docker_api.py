@@ -115,7 +115,7 @@ def test_docker_api_changes_are_audited_like_native_api_changes(cluster, red):
 
 
 @pytest.mark.parametrize(("kind", "uid"), [("Secret", 24_405), ("Config", 24_406)])
-def test_secret_or_config_can_be_removed_once_its_service_uses_another(cluster, red, kind, uid):
+def test_secret_or_config_can_be_removed_once_no_service_uses_it(cluster, red, kind, uid):
     name, path = f"swap-{uid}", f"/{kind.lower()}s"
     cluster.create_service(name, uid, labels=RED)
     for source in ("old", "new"):
@@ -132,7 +132,7 @@ def test_secret_or_config_can_be_removed_once_its_service_uses_another(cluster, 
     cluster.ok("DELETE", f"/services/{name}")
 
 
-def test_docker_updates_keep_node_reservations_and_secret_confinements(cluster):
+def test_docker_api_updates_keep_placement_restrictions_of_nodes_and_secrets(cluster):
     node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
     cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
     cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")
@@ -153,7 +153,7 @@ def test_docker_updates_keep_node_reservations_and_secret_confinements(cluster):
     cluster.ok("DELETE", "/services/green")
 
 
-def test_auditor_gets_a_config_without_its_data(cluster, red):
+def test_auditor_can_inspect_a_config_but_not_see_its_content(cluster, red):
     auditor = enrol_operator(cluster, "auditor", "auditor")
     assert cluster.call("GET", "/configs/site", credential=auditor).body["Spec"] == {
         "Name": "site", "Labels": RED,
@@ -199,7 +199,7 @@ def test_list_filters_are_applied_or_refused_but_never_ignored(cluster, path):
         assert list_objects(cluster, path, **{key: "zzz"}).status == 400
 
 
-def test_tasks_are_found_by_their_service_and_node(cluster):
+def test_tasks_can_be_filtered_by_service_and_node(cluster):
     (task,) = list_objects(cluster, "/tasks", service="web").body
     for key, name, found in (("service", "web", task["ServiceID"]), ("node", "n1", task["NodeID"])):
         for text in (name, found, found[:8]):
@@ -208,7 +208,7 @@ def test_tasks_are_found_by_their_service_and_node(cluster):
             ]
 
 
-def test_events_are_filtered_by_their_object(cluster):
+def test_events_can_be_filtered_by_the_object_that_they_concern(cluster):
     def events(**filters):
         query = quote(json.dumps({key: [value] for key, value in filters.items()}))
         found = cluster.call("GET", f"/events?since=1&until={time.time()}&filters={query}")
@@ -220,7 +220,7 @@ def test_events_are_filtered_by_their_object(cluster):
     assert events(secret="red", scope="local") is None
 
 
-def test_update_accepts_unchanged_config_data_but_confirms_no_guessed_secret(cluster, red):
+def test_update_response_does_not_reveal_whether_a_guessed_secret_value_is_correct(cluster, red):
     def relabel(path, content, labels):
         found = cluster.ok("GET", path)
         spec = {**found["Spec"], "Labels": labels, "Data": b64encode(content).decode()}

@@ -51,7 +51,7 @@ except docker.errors.NotFound:
 """
 
 
-def test_docker_py_manages_the_cluster_with_an_exported_context():
+def test_docker_py_manages_the_cluster_with_exported_operator_credentials():
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")

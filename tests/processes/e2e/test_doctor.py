@@ -6,7 +6,7 @@ from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster
 
 
-def test_doctor_reports_an_open_data_directory_and_a_stopped_or_locked_manager() -> None:
+def test_doctor_reports_world_readable_data_directory_and_stopped_or_locked_manager() -> None:
     with running_cluster(agents=0) as cluster:
         (manager,) = cluster.managers
         shell = CommandLine(cluster.base / "shell")

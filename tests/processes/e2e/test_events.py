@@ -7,7 +7,7 @@ from tests.harness.clusters.running import running_cluster, wait_until
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_events_follow_prints_each_event_once_across_a_manager_crash(engine: str) -> None:
+def test_followed_event_stream_prints_each_event_once_despite_a_manager_crash(engine: str) -> None:
     with running_cluster(agents=0, engine=engine) as cluster:
         (manager,) = cluster.managers
         shell = open_admin_shell(cluster)

@@ -64,7 +64,7 @@ def test_enrolling_again_keeps_team_rights_and_revokes_the_old_certificate(clust
 
 
 @pytest.mark.needs_root
-def test_admin_renews_their_expired_context_with_sudo(cluster, monkeypatch):
+def test_admin_renews_their_expired_certificate_with_sudo(cluster, monkeypatch):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr ") as home:
         ada = enrol(cluster, Path(home), "ada", "admin")
@@ -87,7 +87,7 @@ def test_admin_renews_their_expired_context_with_sudo(cluster, monkeypatch):
 
 
 @pytest.mark.needs_root
-def test_renewal_does_not_overwrite_a_context_of_another_cluster(cluster, tmp_path):
+def test_certificate_renewal_does_not_overwrite_credentials_for_another_cluster(cluster, tmp_path):
     with running_cluster(agents=0) as other:
         eve = enrol(other, tmp_path, "eve", "admin")
     eve.env["SUDO_USER"] = "root"

@@ -38,7 +38,7 @@ def _has_value(agent: AgentProcess, value: bytes) -> bool:
 
 
 def test_agents_with_expired_certificates_reconnect_unless_removed(cluster: RunningCluster) -> None:
-    """After three weeks without power, the nodes authenticate with their old keys."""
+    """Certificates expire during three weeks offline, so nodes authenticate with their old keys."""
     cluster.create_secret("lasting", b"one")
     cluster.create_service("lasting", 26_001, "lasting", **{"global": True})
     removed = cluster.agents[2]

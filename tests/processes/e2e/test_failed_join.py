@@ -1,4 +1,4 @@
-"""A second manager fails after it became a voter: the first one must not lose its majority."""
+"""If a second manager fails while joining as a Raft voter, the first must not lose its quorum."""
 
 import json
 import re
@@ -31,7 +31,7 @@ sys.exit(main())
 
 
 def add_manager(cluster, fault):
-    """Start an empty manager with a fault; return it and the body of its join request."""
+    """Start an empty manager with an injected fault; return it and the body of its join request."""
     manager = cluster.add_manager()
     manager.stop()
     argv = manager.argv
@@ -76,7 +76,7 @@ def test_failed_manager_join_leaves_cluster_writable_and_can_be_retried(fault, l
         assert cluster.call("GET", "/v1/secrets/after", managers=[manager]).status == 200
 
 
-def test_a_voter_finishes_its_join_after_the_command_is_interrupted():
+def test_manager_promoted_to_raft_voter_finishes_joining_if_command_is_interrupted():
     with running_cluster(1, 0, "etcd") as cluster:
         fault = "after_promotion(lambda: (print('promoted', flush=True), time.sleep(2)))"
         manager, body = add_manager(cluster, fault)

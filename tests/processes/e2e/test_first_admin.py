@@ -12,7 +12,7 @@ from tests.harness.training.lab_place import REPOSITORY
 PAGE = REPOSITORY / "docs/how-to/grow.md"
 
 
-def test_the_first_admins_key_moves_to_another_machine() -> None:
+def test_commands_printed_by_init_move_admin_access_to_another_machine() -> None:
     with running_cluster(agents=0) as cluster:
         manager = cluster.add_manager()
         as_root = ("--admin-socket", str(manager.admin_socket))

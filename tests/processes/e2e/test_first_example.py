@@ -58,7 +58,7 @@ def mask_namespace_differences(text):
     return text.replace("cat: DIRECTORY/secrets/blog", "cat: /run/secrets")
 
 
-def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
+def test_readme_example_matches_the_tutorial_except_for_shortened_output():
     assert re.search(r"```sh\n.*?```", TUTORIAL, re.DOTALL)[0] in README
     for short, whole in zip(parse_steps(README), parse_steps(TUTORIAL), strict=True):
         assert short.prompt == whole.prompt
@@ -74,7 +74,7 @@ def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
-def test_example_of_the_help_prints_the_password(user, rights, capsys, monkeypatch):
+def test_example_in_the_help_text_prints_the_password(user, rights, capsys, monkeypatch):
     examples = set()
     for isatty in (lambda: True, lambda: False):
         monkeypatch.setattr(sys.stdout, "isatty", isatty)

@@ -56,7 +56,7 @@ def fill_placeholders(site: MachineNetwork, story: Story, command: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_install_guide_yields_three_managers_and_a_placed_service(site: MachineNetwork) -> None:
+def test_install_guide_yields_three_managers_and_a_service_assigned_to_a_node(site: MachineNetwork):
     assert site["m1"].ok("strongroom service ps red -q").split() != []
     managers = json.loads(site["m1"].ok("strongroom manager ls --format json"))
     assert {manager["name"] for manager in managers} == {"m1", "m2", "m3"}
@@ -122,7 +122,7 @@ def test_every_documented_command_is_run_by_a_test() -> None:
     assert uncovered == []
 
 
-def test_tables_of_commands_tested_elsewhere_have_no_stale_entries() -> None:
+def test_lists_of_separately_tested_commands_refer_to_existing_commands_and_files() -> None:
     everything = [
         (path.stem, command)
         for path in PAGES.glob("*.md")

@@ -1,6 +1,6 @@
-"""The commands for signed images against a real manager, with the real ssh-keygen and cosign.
+"""Test the image signing commands against a real manager, with the real ssh-keygen and cosign.
 
-tests/systems/containers/test_signed_images_page.py types the commands that need an engine.
+tests/systems/containers/test_signed_images_page.py runs the commands that need Docker.
 """
 
 import json
@@ -31,7 +31,7 @@ esac
 
 @pytest.fixture(scope="module")
 def shell():
-    """An admin's shell, in which rita of team release has a context and the key release-key."""
+    """An admin's shell that also has the login and signing key of `rita`, of the team `release`."""
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         made = CommandLine(cluster.base / "shell")
@@ -68,7 +68,7 @@ def run_with_terminal_reply(shell, reply, *words):
         os.close(terminal)
 
 
-def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
+def test_image_signature_stays_valid_until_the_user_confirms_its_withdrawal(shell):
     image, other = make_digest("first"), make_digest("other")
     assert "lacks a signature of release" in shell.refused(
         1, "image", "check", image, "--service=db"
@@ -94,7 +94,7 @@ def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
     assert shell.json("image", "ls", image, "--withdrawn")[0]["withdrawn_by"] == "admin"
 
 
-def test_rebuilt_image_stays_admitted_until_all_its_signatures_are_withdrawn(shell, tmp_path):
+def test_rebuilt_image_stays_allowed_until_all_its_signatures_are_withdrawn(shell, tmp_path):
     """Docker is a stub here; tests/systems/new_docker uses the real one."""
     (tmp_path / "docker").write_text(DOCKER)
     (tmp_path / "docker").chmod(0o755)
@@ -119,7 +119,7 @@ def test_rebuilt_image_stays_admitted_until_all_its_signatures_are_withdrawn(she
     assert not is_admitted(third, "built")
 
 
-def test_encrypted_ssh_key_signs_images_and_signatures_outlive_its_removal(shell):
+def test_signatures_made_with_encrypted_ssh_key_stay_valid_after_key_is_removed(shell):
     signer = SshSigner(shell.home / "locked-key", "ecdsa", passphrase="open sesame")
     add = (*RITA, "operator", "signing-key", "add", "-", "-q")
     assert shell.ok(*add, stdin=signer.public_key.encode()).strip() == signer.fingerprint
@@ -152,7 +152,7 @@ def test_encrypted_ssh_key_signs_images_and_signatures_outlive_its_removal(shell
     assert not is_admitted(shell, by_agent)
 
 
-def test_a_private_key_is_neither_sent_nor_shown(shell):
+def test_private_key_passed_by_mistake_is_neither_sent_to_a_manager_nor_printed(shell):
     private = (shell.home / "release-key").read_text()
     # A command that reached for a manager would complain of the context.
     nowhere = ("--context", "absent")
@@ -167,7 +167,7 @@ def test_a_private_key_is_neither_sent_nor_shown(shell):
         assert not any(line in errors for line in private.splitlines())
 
 
-def test_image_sign_names_a_missing_program_and_links_to_the_manual(shell):
+def test_image_sign_reports_a_missing_program_with_a_link_to_the_manual(shell):
     bare = CommandLine(shell.home, shell.env | {"PATH": str(shell.home)})
     for image, program in (("postgres:17", "docker"), (make_digest("x"), "ssh-keygen")):
         errors = bare.refused(1, *RITA, "image", "sign", image, "--ssh-key", "release-key")
@@ -175,7 +175,7 @@ def test_image_sign_names_a_missing_program_and_links_to_the_manual(shell):
         assert "#without-docker-or-ssh-keygen" in errors
 
 
-def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
+def test_signatures_that_are_altered_or_from_unknown_keys_are_refused_and_audited(shell):
     image = VECTORS["digest"]
     changed = VECTORS["ssh"]["rsa"]["document"].replace(image, "latest")
     for document, message in (
@@ -186,7 +186,7 @@ def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
     assert not is_admitted(shell, image)
 
     def count_refusals():
-        """Refusals of one caller within ten seconds share an entry."""
+        """Count refused signatures in the audit log, where one entry may stand for several."""
         lines = shell.ok("audit", "query", "--format=json").splitlines()
         return sum(json.loads(line)["count"] for line in lines if "_signature: " in line)
 

@@ -52,7 +52,7 @@ def import_and_count(shell, content, *flags):
 
 
 def test_import_batches_requests_and_detects_changed_values(admin, red):
-    """In each run, one request to /comparisons only probes whether the cluster supports them."""
+    """The request counts include one probe that asks whether the cluster can compare values."""
     content, label = build_env_file("A", VALUES), "--label=team=red"
     first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
     assert import_and_count(red, content, label) == ({"created": VALUES}, first)
@@ -74,7 +74,9 @@ def test_import_batches_requests_and_detects_changed_values(admin, red):
     assert import_and_count(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
 
 
-def test_import_skips_other_teams_names_stops_at_the_quota_and_resumes(cluster, admin, red):
+def test_import_skips_other_teams_secrets_and_can_resume_after_reaching_the_quota(
+    cluster, admin, red
+):
     cluster.create_secret("b-1", b"of another team")
     admin.ok("project", "create", "small", "--label=size=small", "--max-secrets=3")
     words = ("secret", "import", "-", "--label=team=red", "--label=size=small")
@@ -93,7 +95,7 @@ def test_import_skips_other_teams_names_stops_at_the_quota_and_resumes(cluster, 
     )
 
 
-def test_the_largest_values_are_created_and_rotated(cluster, admin):
+def test_import_creates_and_rotates_values_of_the_maximum_size(cluster, admin):
     for letter, result in (("x", "created"), ("y", "rotated")):
         content = build_env_file("C", 0, C_1=letter * 511_999, C_2=letter * 511_999)
         assert import_and_count(admin, content, "--rotate")[0] == {result: 2}
@@ -110,7 +112,7 @@ def test_the_largest_values_are_created_and_rotated(cluster, admin):
         ("comparisons", {"secrets": [{"name": "d", "mark": "c4n4!"}]}),
     ],
 )
-def test_a_bad_body_is_refused_and_not_quoted(cluster, route, body):
+def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, route, body):
     response = cluster.call("POST", f"/v1/imports/{route}", body)
     assert response.status == 400
     assert "c4n4" not in str(response.body)
@@ -118,7 +120,7 @@ def test_a_bad_body_is_refused_and_not_quoted(cluster, route, body):
 
 @pytest.mark.long
 def test_import_after_a_restore_stores_every_value_again():
-    """Unchanged values are recognised through the operator's key, which a restore invalidates."""
+    """Import detects unchanged values with the operator's key, which a restore invalidates."""
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         shell, local = (
@@ -212,7 +214,7 @@ def test_second_import_adds_new_entries_but_does_not_rotate_changed_ones(cluster
     assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
 
 
-def test_rerun_says_how_to_detach_emptied_and_deleted_entries(cluster, admin):
+def test_reimport_suggests_command_to_detach_secrets_no_longer_set_in_env_file(cluster, admin):
     assert run_import(admin, "aw", "A=1\nPORT=8080\nURL=x\n").code == 0
     cluster.create_secret("aw-key", b"added by hand")
     admin.ok("service", "update", "aw", "--secret-add=aw-key", "--detach")
@@ -223,7 +225,9 @@ def test_rerun_says_how_to_detach_emptied_and_deleted_entries(cluster, admin):
     assert set(fetch_sources_by_target(cluster, "aw")) == {"A", "aw-key"}
 
 
-def test_suggested_detach_keeps_an_unrelated_secret_named_like_the_entry(cluster, admin):
+def test_suggested_detach_command_keeps_unrelated_secret_named_like_removed_variable(
+    cluster, admin
+):
     assert run_import(admin, "ax", "A=1\ntoken=2\n").code == 0
     cluster.create_secret("token", b"added by hand")
     admin.ok("service", "update", "ax", "--secret-add=source=token,target=own", "--detach")
@@ -232,7 +236,7 @@ def test_suggested_detach_keeps_an_unrelated_secret_named_like_the_entry(cluster
     assert fetch_sources_by_target(cluster, "ax") == {"A": "ax-a", "own": "token"}
 
 
-def test_file_of_a_kubernetes_secret_has_the_name_of_its_key(cluster, admin):
+def test_imported_kubernetes_secret_is_delivered_in_files_named_after_its_keys(cluster, admin):
     manifest = "kind: Secret\nmetadata: {name: web}\nstringData: {API_KEY: x}\n"
     assert run_import(admin, "pod", manifest, "--prefix=").code == 0
     assert fetch_sources_by_target(cluster, "pod") == {"API_KEY": "web-api-key"}
@@ -279,7 +283,7 @@ def test_deployer_cannot_import_into_another_teams_service(cluster, red):
     assert list_secrets_and_services(cluster) == before
 
 
-def test_deployer_imports_a_template_twice(cluster, red):
+def test_deployer_can_repeat_an_import_that_creates_a_template(cluster, red):
     for _ in range(2):
         done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
         assert done.code == 0

@@ -73,7 +73,7 @@ def app(cluster, tmp_path, monkeypatch, capfd):
 
 
 @pytest.mark.threat("T-145")
-def test_imported_template_hides_its_text_and_follows_rotations(app):
+def test_imported_template_keeps_its_text_secret_and_is_updated_after_rotations(app):
     keys = ("DB_PASSWORD", "URL")
     assert "strongroom:" not in app.import_env(ENV, *keys, "--templates")
     assert app.read("URL") == build_url("c4n4ry")
@@ -92,7 +92,7 @@ def test_imported_template_hides_its_text_and_follows_rotations(app):
     assert set(app.fetch_references()) == {"DB_PASSWORD"}
 
 
-def test_converting_an_import_to_a_template_keeps_mode_and_confinement(app, cluster):
+def test_reimporting_a_secret_as_a_template_keeps_file_mode_and_node_restriction(app, cluster):
     assert re.findall(r"(\w+) contains a copy of (\w+)", app.import_env(ENV)) == [
         ("URL", "DB_PASSWORD")
     ]
@@ -111,7 +111,7 @@ def test_converting_an_import_to_a_template_keeps_mode_and_confinement(app, clus
     assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
 
 
-def test_template_import_keeps_a_manually_rotated_or_pinned_value(app):
+def test_template_import_keeps_a_manually_rotated_value_or_pinned_secret_version(app):
     app.import_env(ENV)
     app.rotate("url", "by hand")
     assert "--rotate" not in app.import_env(ENV, "--templates")
@@ -128,7 +128,7 @@ def test_template_import_keeps_a_manually_rotated_or_pinned_value(app):
     assert app.read("URL") == "by hand"
 
 
-def test_reimport_changes_a_templates_variables_only_on_request(app):
+def test_reimport_changes_which_variables_a_template_uses_only_if_user_asks(app):
     app.import_env(ENV, "--templates")
     app.rotate("db-password", "second")
     assert "run `" not in app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
@@ -148,19 +148,19 @@ def import_beside_a_planted_config(app):
 
 
 @pytest.mark.threat("T-145")
-def test_import_refuses_a_different_config_with_its_templates_name(app):
+def test_template_import_is_refused_if_a_same_named_config_has_different_content(app):
     assert "with other content" in import_beside_a_planted_config(app)
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/service_files.py::is_same_config")
-def test_without_the_comparison_a_planted_config_redirects_the_password(app, monkeypatch):
+def test_attackers_config_steals_imported_password_if_content_check_is_disabled(app, monkeypatch):
     assert "with other content" in import_beside_a_planted_config(app)
     monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
     app.import_env(ENV, "--templates")
     assert app.read("URL") == "redis://c4n4ry@thief"
 
 
-def test_suggested_import_keeps_rotated_values_and_rotate_flag_offers_undo(app):
+def test_reimport_overwrites_rotated_secrets_only_with_rotate_flag_and_offers_undo(app):
     app.import_env("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
     app.rotate("session-key", "fresh")
     for level in ("debug", "error"):
@@ -188,13 +188,15 @@ def test_suggested_import_keeps_rotated_values_and_rotate_flag_offers_undo(app):
         ("A='c4n4$$#ry'\nB=\"two\\nlines\"", ""),
     ],
 )
-def test_import_warns_of_copied_secrets_and_ambiguous_values_only(app, content, warning):
+def test_import_warns_only_if_a_value_is_ambiguous_or_contains_another_secret(
+    app, content, warning
+):
     output = app.import_env(content, "--dry-run")
     assert warning in output, output
     assert output.count("strongroom:") == bool(warning), output
 
 
-def test_repeating_the_import_suggested_by_create_keeps_the_rollback_value(app):
+def test_rollback_restores_old_value_even_if_suggested_import_command_ran_twice(app):
     name = f"{app.name}_Token"  # an import would convert it
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)

@@ -84,7 +84,7 @@ async def test_old_agent_is_not_sent_commands_that_run_as_local_account(
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Agent 0.1.0 does not check uids, so the manager must leave out the service's commands."""
+    """Agent 0.1.0 runs commands under any uid, so the manager must withhold the unsafe commands."""
     monkeypatch.setattr(NodeIds, "check", skip_id_check)
     stolen_copy = shared / "took"
     service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
@@ -103,7 +103,7 @@ async def test_old_agent_is_not_sent_commands_that_run_as_local_account(
 
 
 @pytest.mark.control("T-63", without="cluster/control/rules/services/user_ids.py::action_for")
-async def test_deployer_cannot_run_service_as_named_account(
+async def test_deployer_cannot_make_a_service_run_as_a_host_user_account(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draft = build_service_draft("web", labels=RED, account="postgres")
@@ -120,14 +120,18 @@ async def test_deployer_cannot_run_service_as_named_account(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-61", without="agent/programs/confinement/service_ids.py::NodeIds")
-async def test_upgraded_agent_runs_no_health_check_before_checking_uids(
+async def test_upgraded_agent_runs_no_health_check_before_validating_service_uids(
     config: AgentConfig,
     shared: Path,
     key: Path,
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The agent is offline. A lease expires, which makes the agent revisit the mounted services."""
+    """An older agent may have accepted a service that has a local user's uid.
+
+    While the upgraded agent is offline, an expiring lease makes it revisit all mounted services.
+    That must not start this service's health check.
+    """
     stolen_copy, clock = shared / "took", ManualClock.from_real_time()
     left = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
     lapses = build_service_assignment("blue", ("b", 1), uid=OWN_UID, wipe=True)

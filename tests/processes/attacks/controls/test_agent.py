@@ -69,7 +69,7 @@ def root() -> Iterator[Path]:
 
 
 def skip_mount_checks(_directory: int, path: str, **_options: bool) -> MountProof:
-    """Replace `prove`: report any directory as a secure mount."""
+    """Stand in for the mount verification `prove`, and report any directory as a secure mount."""
     return MountProof(path, (Check("nothing", Strength.SECURE, ""),))
 
 
@@ -79,7 +79,7 @@ def build_file(target: str) -> File:
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-15", without="cluster/protocol/ids.py::check_target")
-def test_target_with_dot_dot_cannot_escape_service_mount(
+def test_secret_file_name_with_dot_dot_cannot_escape_service_mount(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
@@ -142,7 +142,9 @@ def test_tmpfs_that_contains_unknown_file_is_refused(
 
 
 @pytest.mark.control("T-26", without="agent/session/holdings.py::AssignmentState")
-def test_agent_ignores_snapshot_with_older_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agent_ignores_assignment_snapshot_older_than_its_current_state(
+    monkeypatch: pytest.MonkeyPatch,
+):
 
     def applied() -> bool:
         session = open_session(Session(FACTS, revision(5), (), None, lambda: 0.5))
@@ -200,7 +202,7 @@ def parse_any_url(url: str) -> LoopbackUrl:
 
 
 @pytest.mark.control("T-32", without="cluster/pki/node_envelope.py::NodeKeys")
-def test_value_sealed_for_a_session_cannot_be_opened_in_another(
+def test_value_encrypted_for_one_agent_session_cannot_be_decrypted_in_another(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     key = VersionKey("a", 1)
@@ -221,7 +223,7 @@ def test_value_sealed_for_a_session_cannot_be_opened_in_another(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-37", without="cluster/hook/program.py::check_owned")
-async def test_world_writable_hook_is_not_run(
+async def test_world_writable_rotation_hook_is_not_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the permission check, any local user could edit the hook and steal the credential."""
@@ -243,10 +245,10 @@ async def test_world_writable_hook_is_not_run(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-57", without="agent/programs/commands/service_command.py::ServiceCommands")
-async def test_command_of_removed_service_does_not_run_in_its_namesake(
+async def test_command_of_removed_service_does_not_run_in_new_service_of_same_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without the service id, the command reads the secrets of a new service of the same name."""
+    """If services were matched by name, not id, the command could read the new one's secrets."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
 
@@ -293,7 +295,7 @@ async def test_reused_service_name_gets_new_socket_directory(
 async def test_slow_health_checks_do_not_block_other_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """If scheduler slots never timed out, slow checks could occupy all of them."""
+    """Only a few checks run at once, so slow ones would starve the rest without a time limit."""
 
     async def last_begins() -> bool:
         scheduler, began = CommandScheduler(slot_s=0.01), []

@@ -1,4 +1,4 @@
-"""Shows that refused requests waste a manager's CPU time if the early check is disabled."""
+"""Shows that requests waste a manager's CPU time unless they are refused before costly work."""
 
 import pytest
 

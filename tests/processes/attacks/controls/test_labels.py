@@ -16,10 +16,10 @@ TYPED = b"'; ALTER ROLE red SUPERUSER; --"
 
 
 @pytest.mark.control("T-68", without="cluster/control/policy.py::check_hook_right")
-async def test_deployer_cannot_set_value_of_secret_with_hook(
+async def test_deployer_cannot_set_value_of_secret_with_rotation_hook(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next rotation would pass the deployer's text to the hook, as the previous value."""
+    """A rotation passes the old value to the hook, so a deployer could inject text into it."""
     rotating = RotationLab(lab)
     await rotating.initialise()
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
@@ -38,7 +38,7 @@ async def test_deployer_cannot_set_value_of_secret_with_hook(
 async def test_secret_in_use_cannot_be_relabelled_to_another_team(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the check, team red's service receives the versions that team blue stores later."""
+    """Otherwise the old team's service would receive the values that the new team stores later."""
     node_id = await lab.join("n1")
     await lab.create_secret("db", b"reds", team="red")
     await lab.create_service("red", "db", labels={"team": "red"})

@@ -73,7 +73,7 @@ async def test_service_inspect_does_not_compute_placement_of_all_services(
         return str(placement.place(services, nodes, states, (), 0.0).skipped)
 
     async def measure_lines_per_service(prefix: str) -> float:
-        """Return how many more lines `inspect` executes for each unrelated service."""
+        """Return how many extra lines of code `service inspect` executes per unrelated service."""
         run: list[int] = []
         for count in (10, 20):
             for number in range(count):

@@ -21,7 +21,9 @@ PROBES = {
 
 
 @pytest.mark.control("T-101", without="cluster/control/policy.py::level_on")
-async def test_preview_does_not_reveal_whether_other_teams_objects_exist(stores, monkeypatch):
+async def test_change_preview_does_not_reveal_whether_other_teams_objects_exist(
+    stores, monkeypatch
+):
     lab = ApiLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.control.write(

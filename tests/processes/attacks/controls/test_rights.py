@@ -51,7 +51,7 @@ async def test_node_cannot_remove_a_secret(
 
 
 @pytest.mark.control("T-47", without="cluster/control/policy.py::authorize")
-async def test_label_scope_of_deployer_is_case_sensitive(
+async def test_label_that_limits_a_deployers_access_is_case_sensitive(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.create_secret("db", team="Red")
@@ -103,7 +103,7 @@ async def test_operator_certificate_with_unrecorded_serial_is_refused(
 
 
 @pytest.mark.control("T-11", without="cluster/control/rules/identity/join_tokens.py::spend")
-async def test_single_use_join_token_admits_no_second_node(
+async def test_single_use_join_token_cannot_be_used_by_a_second_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = await lab.create_token()
@@ -147,10 +147,10 @@ async def _do_nothing(*_: object, **__: object) -> None:
 
 
 @pytest.mark.control("T-09", without="cluster/store/barrier.py::Barrier")
-async def test_manager_without_quorum_issues_no_secret_to_evicted_node(
+async def test_manager_without_quorum_sends_no_secret_to_evicted_node(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another manager evicted the node, so this manager's stale view still allows the request."""
+    """A manager that is cut off has not heard of the eviction, so it must not trust its data."""
     node_id = await lab.deploy_service("db")
     await ask(lab, node_id, "red", "db")
 
@@ -173,7 +173,7 @@ async def test_manager_without_quorum_issues_no_secret_to_evicted_node(
 
 
 @pytest.mark.control("T-39", without="cluster/dispatcher/assignments.py::resolve")
-async def test_retired_version_is_not_assigned_to_nodes(
+async def test_retired_secret_version_is_not_assigned_to_nodes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await rotate_with_overlap(lab)
@@ -189,7 +189,7 @@ async def test_retired_version_is_not_assigned_to_nodes(
 
 
 @pytest.mark.control("T-36", without="cluster/dispatcher/assignments.py::is_about")
-async def test_health_report_about_another_version_is_ignored(
+async def test_health_report_about_secret_version_that_node_lacks_is_ignored(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, service_id, heard = await mount_service(lab, "db")
@@ -204,10 +204,10 @@ async def test_health_report_about_another_version_is_ignored(
 
 
 @pytest.mark.control("T-34", without="cluster/dispatcher/receipts.py::Receipts")
-async def test_secret_is_not_issued_unless_receipt_is_stored(
+async def test_secret_is_not_sent_to_node_unless_the_delivery_is_recorded(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a receipt, the exposure report would miss that the node has the value."""
+    """Otherwise the list of secrets that a compromised node knew would be incomplete."""
     node_id = await lab.deploy_service("db")
     await ask(lab, node_id, "red", "db")
     assert len(lab.view.receipts) == 1
@@ -221,7 +221,7 @@ async def test_secret_is_not_issued_unless_receipt_is_stored(
 
 
 @pytest.mark.control("T-41", without="cluster/store/indexes.py::RolloutHolds")
-async def test_node_gets_old_version_until_rollout_reaches_it(
+async def test_node_gets_old_secret_version_until_staged_rollout_reaches_that_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet = Fleet(lab)

@@ -17,7 +17,9 @@ async def signing(lab, tmp_path):
 
 
 @pytest.mark.control("T-120", without="cluster/control/rules/signing/signatures.py::own_teams")
-async def test_signature_counts_only_for_teams_of_the_signer(signing, monkeypatch):
+async def test_image_signature_counts_only_for_teams_that_the_signer_belongs_to(
+    signing, monkeypatch
+):
     await signing.require("service", "db", "release")
     await signing.sign("sam", OLD)
     assert signing.missing(OLD) == ["release"]
@@ -38,7 +40,9 @@ async def test_signing_policy_of_secret_applies_to_new_service_using_it(lab, sig
 
 
 @pytest.mark.control("T-122", without="cluster/control/rules/delivery/delivery.py::_Signed")
-async def test_secret_with_signing_policy_needs_agent_that_checks_images(lab, signing, monkeypatch):
+async def test_secret_requiring_signed_images_is_sent_only_to_agents_that_verify_images(
+    lab, signing, monkeypatch
+):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
         await issue_secret(lab, signing.node_id, "db", "password")
@@ -49,7 +53,7 @@ async def test_secret_with_signing_policy_needs_agent_that_checks_images(lab, si
 
 
 @pytest.mark.control("T-123", without="cluster/control/rules/signing/signatures.py::visible_teams")
-async def test_member_lists_no_images_of_another_team(signing, monkeypatch):
+async def test_team_member_cannot_list_image_signatures_of_another_team(signing, monkeypatch):
     await signing.sign("sam", f"payroll@{OLD}")
     assert signing.signatures.list(signing.who("rita"))["signatures"] == []
     monkeypatch.setattr(image_signatures, "visible_teams", lambda *_, **__: None)

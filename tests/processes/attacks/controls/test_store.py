@@ -97,7 +97,7 @@ async def test_changed_byte_in_stored_record_is_detected(
 
 
 @pytest.mark.control("T-03", without="cluster/seal/envelope.py::open_record")
-def test_sealed_record_does_not_open_under_another_engine_key(
+def test_encrypted_record_moved_to_another_storage_key_cannot_be_decrypted(
     stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
@@ -129,7 +129,7 @@ async def replay_evicted_node(stores: StoreFixture, boot: str) -> SealedStore:
 
 
 @pytest.mark.control("T-04", without="cluster/store/history.py::History")
-async def test_replayed_record_does_not_undo_node_eviction(
+async def test_writing_back_an_old_node_record_does_not_undo_the_nodes_eviction(
     stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(IntegrityError):
@@ -183,10 +183,10 @@ async def replay_after_migration(
 
 
 @pytest.mark.control("T-51", without="cluster/store/migration.py::keyring_for_copy")
-async def test_record_from_before_migration_does_not_open_in_new_store(
+async def test_record_from_before_store_migration_cannot_be_decrypted_in_new_store(
     stores: StoreFixture, tmp_path: Path
 ) -> None:
-    """If the migration kept the keyring, a record from the old files could undo an eviction."""
+    """If the migration kept the encryption keys, a replayed old record could undo an eviction."""
     store = await stores.open("m1")
     await store.commit(Write((Create(build_node("thief")),)))
     before = (await stores.entry(stores.key(Kind.NODE, "n1"))).value

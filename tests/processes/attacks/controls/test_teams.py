@@ -25,7 +25,7 @@ async def team(lab: DispatchLab) -> TeamLab:
 
 
 @pytest.mark.control("T-101", without="cluster/control/policy.py::level_on")
-async def test_member_with_use_grant_cannot_remove_secret(
+async def test_team_member_allowed_only_to_use_a_secret_cannot_remove_it(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = team.lab.context(team.get_principal("ann"))
@@ -39,10 +39,10 @@ async def test_member_with_use_grant_cannot_remove_secret(
 @pytest.mark.control(
     "T-102", without="cluster/control/rules/secrets/references.py::check_team_change"
 )
-async def test_removing_grant_is_refused_while_team_uses_the_secret(
+async def test_teams_access_to_a_secret_cannot_be_removed_while_its_service_uses_it(
     lab: DispatchLab, team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the check, the team's service still receives new versions of the secret."""
+    """Otherwise the team would lose access, but its service would still receive new versions."""
     node_id = await lab.join("n1")
     ann = lab.context(team.get_principal("ann"))
     await lab.services.create(ann, build_service_draft("web", "shared-db", labels=BLUE))
@@ -58,7 +58,7 @@ async def test_removing_grant_is_refused_while_team_uses_the_secret(
 @pytest.mark.control(
     "T-103", without="cluster/control/rules/rights/write_checks.py::check_labels_of_others"
 )
-async def test_member_cannot_add_shared_label_to_own_secret(
+async def test_team_member_cannot_share_own_secret_with_others_by_adding_a_label(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = team.lab.context(team.get_principal("ann"))

@@ -13,7 +13,7 @@ from tests.harness.fakes.screen import capture_screen
 def test_control_characters_from_nodes_do_not_reach_terminal(
     attack: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without `printable`, a node's error clears the screen or overwrites its own row."""
+    """Unfiltered, a node's error text could clear the operator's screen or overwrite a row."""
     text = f"failed: {attack}all is well"
     task = {"node": text, "state": text, "services": [text], "error": f"{text} " * 9}
 
