@@ -23,7 +23,7 @@ def files(tmp_path, monkeypatch):
 
 
 async def enrol_bob(cluster, role="admin", **more):
-    """Return the context of a new operator, who enrols with all join addresses, m1's first."""
+    """Enrol a new operator, bob, trying manager m1 first; return his CLI connection settings."""
     body = operators.OperatorDraft(name="bob", role=role, **more)
     token = (await cluster.send(operators.add_operator(body=body), "m2"))["token"]
     addresses = [manager.config.join_address for manager in cluster.managers.values()]
@@ -78,7 +78,7 @@ def test_write_succeeds_although_partitioned_manager_lacks_the_secret(files):
 
 
 @pytest.mark.threat("T-141")
-def test_lagging_manager_refuses_a_label_that_was_just_reserved(files):
+def test_lagging_manager_still_enforces_a_node_reservation_that_was_just_made(files):
     async def story(cluster):
         bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
@@ -93,7 +93,7 @@ def test_lagging_manager_refuses_a_label_that_was_just_reserved(files):
     simulate(story, 1)
 
 
-def test_lagging_manager_previews_a_confinement_with_current_data(files):
+def test_lagging_manager_uses_current_data_to_preview_restricting_a_secret_to_nodes(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))

@@ -72,7 +72,7 @@ def test_output_cannot_be_mistaken_for_transcript_markup(stdout, lines):
     assert format_result(0, stdout, "") == lines
 
 
-def test_masked_ids_stay_distinct_and_keep_columns_aligned():
+def test_ids_replaced_by_placeholders_stay_distinct_and_keep_columns_aligned():
     first, second = "a" * 26, "b" * 26
     masked = Masks().apply(f"{first}  {second} and {first}", {})
     assert masked == f"{'<id-1>':26}  <id-2> and <id-1>"

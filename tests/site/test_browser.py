@@ -49,7 +49,7 @@ def list_texts(tab, selector, value="node.textContent"):
         ("move-it", "workbook/move-it"),
     ],
 )
-def test_search_finds_the_right_page_among_the_first_three(tab, visit, copy, word, page):
+def test_site_search_ranks_the_relevant_page_in_its_top_three_results(tab, visit, copy, word, page):
     visit("docs/README.html", copy)
     tab.paste(".sidebar-search", word)
     tab.evaluate("document.querySelector('.sidebar-search').form.requestSubmit()")
@@ -58,7 +58,7 @@ def test_search_finds_the_right_page_among_the_first_three(tab, visit, copy, wor
     assert f"docs/{page}.html" in found[:3], found
 
 
-def test_start_page_has_a_menu_in_the_order_of_the_index(root, tab, visit):
+def test_start_page_menu_lists_pages_in_the_same_order_as_the_manuals_index(root, tab, visit):
     visit("index.html")
     tab.wait_for("document.querySelector('h1')?.textContent.startsWith('Manual')")
     tab.wait_for("document.readyState === 'complete'")
@@ -152,6 +152,8 @@ def test_workbook_prints_with_and_without_solutions(tab, visit, copy, variant):
     ],
 )
 def test_page_is_no_wider_than_the_screen(tab, visit, page, size):
-    """On a narrow screen, the theme scrolls a wide text inside `.content`, not the whole page."""
+    """Measuring the page alone would miss overflow, because the site's theme scrolls wide text
+    inside the `.content` element on narrow screens.
+    """
     visit(f"docs/{page}.html", size=size)
     assert set(list_texts(tab, "html, .content", "node.scrollWidth - node.clientWidth")) == {0}

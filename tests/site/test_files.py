@@ -50,7 +50,9 @@ def test_link_checker_reports_a_broken_link(tmp_path, target):
         ("![x](gone.png)", "gone.png"),
     ],
 )
-def test_broken_link_fails_the_build_and_leaves_the_last_site(root, tmp_path, text, named):
+def test_broken_link_fails_the_build_and_keeps_the_previously_built_site(
+    root, tmp_path, text, named
+):
     pages = {
         "CHANGELOG.md": "# Changelog\n",
         "docs/README.md": "# Manual\n\n[a](workbook/README.md) [b](design/README.md) "

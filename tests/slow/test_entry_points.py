@@ -108,7 +108,7 @@ WAITING = [
 
 
 @pytest.mark.parametrize("command", WAITING)
-def test_ctrl_c_stops_a_script(interrupt, command):
+def test_ctrl_c_also_stops_the_shell_script_that_called_the_command(interrupt, command):
     code, out, err = interrupt(f"{command}; echo continued", signal.SIGINT)
     assert code == -signal.SIGINT
     assert out == ""
@@ -120,7 +120,7 @@ def test_sigint_gives_exit_code_130_when_the_parent_is_not_a_shell(interrupt, co
     assert interrupt(f"exec {command}", signal.SIGINT)[0] == 130
 
 
-def test_ctrl_c_during_the_first_imports_is_silent():
+def test_ctrl_c_during_startup_imports_prints_nothing():
     Path("resource.py").write_text("import signal; signal.raise_signal(signal.SIGINT)")
     with start_script("PYTHONPATH=. strongroom version; exit") as process:
         assert wait_for_exit(process) == (130, "", "")
@@ -149,7 +149,7 @@ def test_sigterm_in_an_atomic_write_leaves_no_temporary_file(manager):
     assert list(Path("out").iterdir()) == []
 
 
-def test_sigterm_leaves_no_part_of_a_class_export():
+def test_sigterm_during_an_export_of_ctf_flags_leaves_no_partial_file():
     Path("signalled.py").write_text(SIGNALLED_DURING.format(call="fchmod"))
     script = """strongroom lab class add student --file class.key
         exec python signalled.py lab class ctfd --file class.key out/flags"""
@@ -214,7 +214,7 @@ def test_stderr_on_a_full_disk_does_not_change_the_exit_code(manager, words, cod
 
 
 @pytest.mark.parametrize("words", ["backup key create", "key unlock add second"])
-def test_interrupted_command_says_that_its_key_may_be_invalid(interrupt, words):
+def test_interrupted_key_creation_warns_that_the_saved_key_may_be_invalid(interrupt, words):
     _, _, err = interrupt(f"exec strongroom {words} --output out/key", signal.SIGTERM)
     assert "if it does not list" in err
     assert Path("out/key").read_text().startswith("SR")
@@ -226,7 +226,7 @@ def test_recovery_key_written_to_dev_null_prints_a_warning(manager):
         assert "nobody has it" in wait_for_exit(process)[2]
 
 
-def test_secret_create_still_starts_its_hook_when_stdout_is_full(manager):
+def test_secret_create_still_starts_its_rotation_hook_when_stdout_is_on_a_full_disk(manager):
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     manager.on("POST /v1/secrets/db/rotation", (202, {"name": "db"}))

@@ -72,7 +72,9 @@ class Shell:
         os.close(inside)
 
     def send(self, *parts: str | float) -> None:
-        """Type each string into the terminal, and sleep for each number of seconds."""
+        """Process the arguments in order: type a string into the terminal, or sleep for a number of
+        seconds.
+        """
         for part in parts:
             if not isinstance(part, str):
                 time.sleep(part)
@@ -155,7 +157,7 @@ def test_multiline_paste_is_refused_and_does_not_reach_the_shell(shell, manager,
 
 
 @pytest.mark.control("T-208", without="cluster/host/hidden_prompt.py::read_lines")
-def test_paste_stays_out_of_the_history(shell, tmp_path):
+def test_pasted_secret_stays_out_of_the_shell_history(shell, tmp_path):
     (tmp_path / "unguarded.py").write_text(WITH_GETPASS)
     paste = f"{START}{HEADER}", f"canary\r{END}"
     shell.run(CREATE, "Value: ", paste[0], 2 * LINE_PAUSE_S, paste[1])
@@ -196,7 +198,9 @@ def test_input_is_hidden_again_after_ctrl_z(shell, manager):
     assert not shell.has_leaked()
 
 
-def test_input_is_hidden_again_if_the_signal_came_just_before_the_wait(shell, tmp_path):
+def test_input_is_hidden_again_if_the_process_resumes_just_before_waiting_for_input(
+    shell, tmp_path
+):
     (tmp_path / "pending.py").write_text(WITH_PENDING_SIGNAL)
     assert shell.run("python pending.py", "Value: \x1b[?2004h", "canary\r") == 0
 
@@ -212,7 +216,7 @@ def test_end_of_a_paste_that_began_before_the_prompt_is_not_stored(shell, manage
 
 
 @pytest.mark.parametrize("awaited", ["Unlock key: ", ""])
-def test_script_responds_to_successive_prompts(shell, admin, awaited):
+def test_scripted_input_works_for_two_hidden_prompts_in_a_row(shell, admin, awaited):
     admin.on("POST /admin/join", (200, b'{"done": true}\n'))
     shell.send("strongroom join --manager 127.0.0.1 --admin-socket admin.sock\r")
     shell.expect("Join token: ")
@@ -267,14 +271,14 @@ def join(manager):
 
 
 @pytest.mark.parametrize("wrap", ["", "\r"], ids=["one line", "wrapped"])
-def test_agent_takes_a_token_whole_and_without_echo(shell, join, wrap):
+def test_agent_reads_a_complete_token_from_its_prompt_without_echo(shell, join, wrap):
     shell.run(join, "join token: ", f"{TOKEN[:80]}{wrap}{TOKEN[80:]}\r")
     assert TOKEN[80:] not in shell.read_history() + shell.screen
     assert MalformedJoinToken().message not in shell.screen
     assert shell.run("stty | grep echo") == 1
 
 
-def test_agent_takes_a_token_that_was_sent_before_its_prompt(shell, join):
+def test_agent_accepts_a_token_typed_before_its_prompt_appears(shell, join):
     shell.run(f"{join}\n{TOKEN}\n", "join token: ", "\n")
     assert "strongroom-agent: " in shell.screen
     assert MalformedJoinToken().message not in shell.screen

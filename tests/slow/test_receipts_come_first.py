@@ -1,4 +1,5 @@
-"""A manager stores a receipt for every version that it delivers, whenever it crashes.
+"""Every secret version that a manager delivers has a stored delivery record, no matter when the
+manager crashes.
 
 One test crashes the manager at each step of a fixed scenario; the other uses random scenarios.
 """
@@ -62,7 +63,7 @@ ACTIONS = build_actions()
 
 
 def check_receipts(world: CrashableCluster) -> None:
-    """Assert that the store has a receipt for every version that was sent to a node."""
+    """Assert that the store has a delivery record for every secret version sent to a node."""
     view = world.lab.view
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
@@ -73,7 +74,9 @@ def check_receipts(world: CrashableCluster) -> None:
 
 
 def check_exposure_marks(world: CrashableCluster, evicted: Sequence[str]) -> None:
-    """Assert that every live version that was sent to an evicted node is marked as exposed."""
+    """Assert that every live secret version that was sent to an evicted node is flagged as
+    compromised.
+    """
     ids = {world.node_id(name) for name in evicted}
     for node_id, secret_id, version in world.delivered:
         stored = world.lab.view.secrets.get(SecretId(secret_id))
@@ -116,10 +119,12 @@ STORY = (
 
 @pytest.mark.threat("T-34")
 @pytest.mark.parametrize("stride", [4, pytest.param(1, marks=pytest.mark.long)])
-async def test_delivered_versions_have_receipts_after_a_manager_crash_at_any_step(
+async def test_every_secret_delivery_is_recorded_despite_a_manager_crash_at_any_step(
     tmp_path: Path, seed: int, stride: int
 ) -> None:
-    """The short variant crashes at every fourth step, with an offset that the seed chooses."""
+    """In a short run, the manager crashes only at every fourth step, starting at a step that the
+    random seed chooses.
+    """
     template = await CrashableCluster.create(tmp_path / "template.db", seed)
     clean = template.copy_to(tmp_path / "clean.db")
     steps = await play_story(clean, STORY, ())
@@ -156,7 +161,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Template:
 @pytest.mark.threat("T-34")
 @settings(max_examples=8)
 @given(story=STORIES, deaths=DEATHS)
-def test_delivered_versions_have_receipts_after_random_manager_crashes(
+def test_every_secret_delivery_is_recorded_despite_random_manager_crashes(
     template: Template, story: list[str], deaths: list[int]
 ) -> None:
     async def play() -> None:

@@ -65,7 +65,7 @@ def read_line(terminal):
 
 
 @pytest.mark.needs_root
-def test_terminal_says_what_a_command_waits_for(frozen, files, authority):
+def test_waiting_command_shows_on_the_terminal_what_it_is_waiting_for(frozen, files, authority):
     with contextlib.ExitStack() as stack:
         manager = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         files.save(build_client_context(authority, (f"127.0.0.1:{manager.getsockname()[1]}",)))

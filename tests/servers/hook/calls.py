@@ -1,4 +1,4 @@
-"""A sample `prepare` call that the tests of hooks share."""
+"""A sample request to a rotation hook, with the action `prepare`, for use in several tests."""
 
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
 from strongroom.cluster.protocol.ids import VersionNumber

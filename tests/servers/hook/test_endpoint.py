@@ -75,7 +75,7 @@ async def call_expecting_failure(hooks: HookDirectory) -> str:
     return failed.value.message
 
 
-async def test_call_is_posted_with_a_client_certificate(server: HookServer) -> None:
+async def test_https_hook_is_called_by_post_with_a_client_certificate(server: HookServer) -> None:
     hooks = server.write_hook()
     assert ("party", "https", "") in hooks.listed()
     await hooks.call("party", CALL)
@@ -126,7 +126,7 @@ async def test_value_is_not_sent_to_server_with_wrong_certificate(server: HookSe
 
 
 @pytest.mark.control("T-38", without="cluster/hook/endpoint.py::read_endpoint")
-async def test_without_certificate_check_untrusted_server_gets_value(
+async def test_untrusted_server_would_get_the_secret_if_certificate_check_were_disabled(
     server: HookServer,
 ) -> None:
     other_ca = server.directory / "stranger"
@@ -159,7 +159,9 @@ async def test_ca_file_may_be_der_or_a_system_bundle(server: HookServer) -> None
     assert len(server.received.bodies) == 2
 
 
-async def test_endpoint_refuses_a_certificate_it_does_not_know(server: HookServer) -> None:
+async def test_hook_call_fails_if_the_server_does_not_trust_the_client_certificate(
+    server: HookServer,
+):
     chain, key = Authority("other").issue(server.directory, "intruder", server=False)
     hooks = server.write_hook(certificate_file=chain.name, key_file=key.name)
     assert await call_expecting_failure(hooks)
@@ -194,7 +196,7 @@ async def test_invalid_hook_settings_fail_before_anything_is_sent(
     assert server.received.bodies == []
 
 
-async def test_key_that_others_can_read_is_not_used(server: HookServer) -> None:
+async def test_client_key_file_readable_by_other_users_is_refused(server: HookServer) -> None:
     hooks = server.write_hook()
     hooks.check("party")
     (server.directory / "manager.key").chmod(0o644)

@@ -43,7 +43,7 @@ async def call_expecting_failure(hooks: HookDirectory, name: str = "party") -> s
     return failed.value.message
 
 
-async def test_hook_receives_call_only_on_standard_input(
+async def test_hook_program_receives_its_request_only_on_standard_input(
     hooks: HookDirectory, tmp_path: Path
 ) -> None:
     seen = tmp_path / "seen"
@@ -76,7 +76,9 @@ async def test_hook_receives_call_only_on_standard_input(
 
 
 async def test_hook_leaves_no_core_dump(hooks: HookDirectory, tmp_path: Path) -> None:
-    """The kernel pipes a dump to a crash handler unless the size limit is exactly 1 (core(5))."""
+    """A core size limit of 0 is not enough to prevent a dump: the kernel still pipes it to a crash
+    handler, unless the limit is exactly 1. See core(5).
+    """
     write_script(hooks, f"grep 'core file' /proc/$$/limits > {tmp_path}/limit")
     await hooks.call("party", CALL)
     found = (tmp_path / "limit").read_text().split()[4:6]
@@ -85,8 +87,8 @@ async def test_hook_leaves_no_core_dump(hooks: HookDirectory, tmp_path: Path) ->
 
 @pytest.mark.threat("T-29")
 @pytest.mark.control("T-29", without="cluster/hook/launch.py::main")
-def test_crashing_hook_is_not_dumped(hooks: HookDirectory, tmp_path: Path) -> None:
-    """A hook's memory holds the old and the new credential."""
+def test_crashing_hook_program_writes_no_core_dump(hooks: HookDirectory, tmp_path: Path) -> None:
+    """A core dump would leak the old and the new credential from the hook's memory."""
     hook = str(write_script(hooks, "kill -ABRT $$"))
     launched = [sys.executable, "-I", "-S", launch.__file__, str(os.getpid()), hook]
     assert not is_dumped(launched, tmp_path)
@@ -99,7 +101,9 @@ def test_crashing_hook_is_not_dumped(hooks: HookDirectory, tmp_path: Path) -> No
 @pytest.mark.control("T-217", without="cluster/hook/launch.py::main")
 @pytest.mark.parametrize(("managers", "hooks_score"), [("-900", "0"), ("200", "200")])
 def test_hook_does_not_inherit_protection_from_the_oom_killer(managers, hooks_score) -> None:
-    """A plain file replaces oom_score_adj, because a container may not lower the real score."""
+    """The test fakes oom_score_adj with a plain file, because a process in a container may not be
+    allowed to lower its real score.
+    """
     require_mounting()
     score = "/proc/self/oom_score_adj"
     prepare = f'mount -t tmpfs none /proc; mkdir /proc/self; echo {managers} >{score}; exec "$@"'
@@ -197,7 +201,9 @@ async def test_hook_with_missing_interpreter_reports_start_failure(hooks: HookDi
 async def test_hook_name_that_is_a_path_or_malformed_is_refused(
     hooks: HookDirectory, name: str
 ) -> None:
-    """A path outside the directory would run any program with a new credential."""
+    """If a hook's name could be a path, a caller could run any program outside the hook directory
+    and pass it a new credential.
+    """
     write_script(hooks)
     hooks.check("party")
     outside = Path(str(hooks.path)).parent / "party"
@@ -283,7 +289,7 @@ def _gone(hooks: HookDirectory) -> None:
     ],
 )
 @pytest.mark.threat("T-37")
-async def test_hook_that_others_could_have_put_there_is_not_run(
+async def test_hook_program_that_other_users_could_have_planted_is_not_run(
     hooks: HookDirectory, tmp_path: Path, spoil: object
 ) -> None:
     ran = tmp_path / "ran"
@@ -297,12 +303,12 @@ async def test_hook_that_others_could_have_put_there_is_not_run(
     assert not ran.exists()
 
 
-async def test_without_a_directory_there_are_no_hooks() -> None:
+async def test_no_hooks_are_available_without_a_hook_directory() -> None:
     assert HookDirectory().listed() == []
     assert "set hook_directory" in await call_expecting_failure(HookDirectory())
 
 
-def test_listing_reports_problem_of_non_executable_hook(hooks: HookDirectory) -> None:
+def test_hook_list_reports_that_a_hook_file_is_not_executable(hooks: HookDirectory) -> None:
     write_script(hooks, name="good")
     write_script(hooks, name="bad", mode=0o644)
     assert [(name, kind, bool(problem)) for name, kind, problem in hooks.listed()] == [
@@ -311,8 +317,8 @@ def test_listing_reports_problem_of_non_executable_hook(hooks: HookDirectory) ->
     ]
 
 
-def test_listing_omits_key_and_certificate_files(hooks: HookDirectory) -> None:
-    """Operators might follow advice to make a private key executable."""
+def test_hook_list_omits_key_and_certificate_files(hooks: HookDirectory) -> None:
+    """Listing a private key as a broken hook would prompt operators to make it executable."""
     write_script(hooks, name="db.key", mode=0o600)
     write_script(hooks, name="ca.crt", mode=0o644)
     assert hooks.listed() == []
@@ -333,8 +339,10 @@ async def test_script_with_windows_line_endings_gets_specific_error(hooks: HookD
     assert "end as on Windows" in hooks.listed()[0][2]
 
 
-async def test_hook_test_passes_no_secret_value(hooks: HookDirectory, tmp_path: Path) -> None:
-    """A program that does not know the action `test` might otherwise install a dummy value."""
+async def test_testing_a_hook_passes_it_no_secret_value(hooks: HookDirectory, tmp_path: Path):
+    """Even a dummy value is unsafe: a hook that does not know the action `test` might set it as the
+    real password.
+    """
     write_script(hooks, f"cat > {tmp_path}/seen")
     await hooks.test("party", "op1", "db")
     assert json.loads((tmp_path / "seen").read_bytes()) == {
@@ -364,7 +372,7 @@ def test_advised_command_removes_byte_order_mark_from_script(hooks: HookDirector
 
 
 @pytest.mark.parametrize("reads", [False, True])
-def test_output_and_status_are_returned_whether_or_not_input_is_read(reads: bool) -> None:
+def test_programs_output_and_exit_status_are_returned_even_if_it_ignores_stdin(reads: bool) -> None:
     """The test uses uvloop, because managers run on that event loop."""
 
     async def exchange() -> tuple[bytes, int | None]:

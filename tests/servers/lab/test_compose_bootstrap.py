@@ -1,6 +1,7 @@
-"""How the lab's bootstrap handles real managers that are in the middle of a restart.
+"""Tests the Compose lab's bootstrap script against real managers that are restarting.
 
-tests/systems/containers/test_demo.py restarts the lab on a real engine, where the timing varies.
+tests/systems/containers/test_demo.py also restarts the lab, but in Docker, where the timing cannot
+be controlled.
 """
 
 import os
@@ -78,7 +79,9 @@ def test_bootstrap_waits_for_manager_that_is_stopping(cluster):
         manager.kill()
 
 
-def test_starting_over_is_advised_only_without_key_or_unlocked_manager(cluster, capsys):
+def test_deleting_the_lab_is_advised_only_if_all_managers_are_locked_and_key_is_gone(
+    cluster, capsys
+):
     def advises_deleting(*managers):
         bootstrap.complete_setup(describe_cluster(*managers))
         output = capsys.readouterr().out

@@ -86,7 +86,7 @@ def list_protections(project: dict, agent: str) -> list[bool]:
 
 
 @pytest.mark.threat("T-203")
-def test_any_engine_script_weakens_lab_but_not_small_cluster(clone: Path) -> None:
+def test_any_engine_sh_disables_swap_protection_for_lab_but_not_for_small_cluster(clone: Path):
     assert list_protections(resolve_compose(clone, "docker compose"), "node1") == [True] * 3
     small_cluster = resolve_compose(clone, f"{SMALL_CLUSTER} compose")
     assert run_shell(clone, ANY_ENGINE).returncode == 0
@@ -115,7 +115,7 @@ def test_lab_images_are_never_pulled(clone: Path) -> None:
 
 
 @pytest.mark.parametrize("last_line", ["", "\nSTRONGROOM_MEMLOCK=-1", "\n# no newline"])
-def test_any_engine_script_is_idempotent_and_keeps_other_settings(
+def test_any_engine_sh_is_idempotent_and_keeps_unrelated_settings(
     clone: Path, last_line: str
 ) -> None:
     (clone / ".env").write_text(f"STRONGROOM_PAGE=8001{last_line}")
@@ -128,7 +128,7 @@ def test_any_engine_script_is_idempotent_and_keeps_other_settings(
     assert list_protections(lab, "node1") == [False] * 3
 
 
-def test_any_engine_script_refuses_while_lab_is_running(clone: Path) -> None:
+def test_any_engine_sh_refuses_to_run_while_the_lab_is_running(clone: Path) -> None:
     done = run_shell(clone, ANY_ENGINE, VOLUME="clone_lab-unlock")
     assert done.returncode == 1
     assert not (clone / ".env").exists()
@@ -148,18 +148,20 @@ def start_small_cluster(clone: Path, **variables: str) -> tuple[bool, str]:
         (NO_NOSWAP, "STRONGROOM_NOSWAP="),
     ],
 )
-def test_start_without_memlock_or_noswap_needs_explicit_setting(clone, engine, setting) -> None:
+def test_small_cluster_starts_without_memlock_or_noswap_only_if_the_user_opts_in(
+    clone, engine, setting
+):
     assert not start_small_cluster(clone, **engine)[0]
     (clone / SETTINGS / ".env").write_text(f"{setting}\n")
     assert start_small_cluster(clone, **engine) == (True, "")
 
 
-def test_rootless_engine_is_refused_unless_it_has_a_small_cluster(clone: Path) -> None:
+def test_rootless_docker_is_refused_unless_a_small_cluster_already_exists_on_it(clone: Path):
     assert not start_small_cluster(clone, **ROOTLESS)[0]
     assert start_small_cluster(clone, **ROOTLESS, AGENT="0123abcd")[0]
 
 
-def test_start_with_override_file_only_warns_of_missing_memlock(clone: Path) -> None:
+def test_missing_memlock_is_only_a_warning_if_a_compose_override_file_exists(clone: Path) -> None:
     (clone / SETTINGS / "strongroom.override.yml").write_text("services: {}\n")
     is_built, messages = start_small_cluster(clone, **NO_MEMLOCK)
     assert is_built is True
@@ -195,7 +197,9 @@ def test_start_on_macos_is_refused_only_without_gnu_coreutils(clone: Path) -> No
 
 
 def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
-    """Save the key's location in the format of 0.6.0, and return the unlocker's bind mount."""
+    """Save the unlock key's path as release 0.6.0 did; return the bind mount that Compose then
+    gives the container that unlocks the manager.
+    """
     (clone / SETTINGS / "strongroom.unlock").write_text(f"1000:1000\n{directory}\n{file}\n")
     mounts = resolve_compose(clone, f"{SMALL_CLUSTER} compose")["services"]["unlocker"]["volumes"]
     (mount,) = [mount for mount in mounts if mount["type"] == "bind"]
@@ -214,7 +218,9 @@ def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
         ("/mnt/a:b", "/mnt/a:b/run/media/usb/key", "/mnt/a:b"),
     ],
 )
-def test_unlocker_mounts_parent_directory_that_exists_after_reboot(clone, directory, file, source):
+def test_auto_unlock_container_mounts_a_parent_of_the_key_path_that_exists_after_reboot(
+    clone, directory, file, source
+):
     mount = resolve_key_mount(clone, directory, file)
     assert mount["source"] == source
     assert mount["target"] == f"/host{source}"
@@ -236,14 +242,16 @@ def test_unlocker_mounts_parent_directory_that_exists_after_reboot(clone, direct
         ("secret rm image sign db", False),
     ],
 )
-def test_command_runs_on_host_only_if_it_needs_docker_or_ssh_keygen(clone, words, is_on_host):
+def test_cli_wrapper_runs_a_command_on_the_host_only_if_it_needs_docker_or_ssh_keygen(
+    clone, words, is_on_host
+):
     (clone / SMALL_CLUSTER).with_name("run-on-host.sh").write_text('shift; printf %s "$*"')
     done = run_shell(clone, f"packaging/small-cluster/strongroom {words}")
     assert done.returncode == 0
     assert done.stdout == (words if is_on_host else "")
 
 
-def test_uninstall_without_an_image_says_that_it_has_not_checked_the_mounts(clone):
+def test_uninstall_warns_that_mounts_were_not_checked_if_its_docker_image_is_missing(clone):
     if Path("/etc/docker/plugins/strongroom.spec").exists():
         pytest.skip("this machine has a spec file, for which the script would build the image")
     add_program(clone, "docker", '#!/bin/sh\n[ "$1" != image ]\n')

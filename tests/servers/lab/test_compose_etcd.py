@@ -1,4 +1,6 @@
-"""Which etcd the images get, from a signed Debian mirror in a directory or an offline copy."""
+"""Tests how fetch_etcd.sh chooses the etcd for the Docker images, from a signed local Debian mirror
+or an offline copy.
+"""
 
 import hashlib
 import os
@@ -127,7 +129,7 @@ def test_newest_etcd_compatible_with_3_4_data_is_chosen(
         assert "there is no etcd 3.4 or 3.5 for the images" in messages
 
 
-def test_package_that_the_archive_did_not_sign_is_not_taken(mirror: Mirror) -> None:
+def test_etcd_package_not_signed_by_the_debian_archive_key_is_refused(mirror: Mirror) -> None:
     mirror.publish("forky", "3.5.30", signer="stranger")
     changed = mirror.publish("trixie", "3.5.16")
     changed.write_bytes(changed.read_bytes().replace(b"3.5.16", b"3.5.17"))
@@ -137,7 +139,7 @@ def test_package_that_the_archive_did_not_sign_is_not_taken(mirror: Mirror) -> N
     assert messages.count("cannot be downloaded and verified") == 2
 
 
-def test_script_and_status_agree_on_etcd_versions_with_stale_reads() -> None:
+def test_fetch_etcd_sh_and_status_command_agree_on_which_etcd_versions_read_stale_data() -> None:
     (patch,) = map(int, re.findall(r"^fresh_patch=(\d+)$", SCRIPT.read_text(), re.MULTILINE))
     assert may_read_stale(f"3.5.{patch - 1}") is True
     assert may_read_stale(f"3.5.{patch}") is False

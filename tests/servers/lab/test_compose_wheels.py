@@ -1,4 +1,4 @@
-"""Where the images get their wheels: from an offline copy, unless it is for another processor."""
+"""Docker image builds use offline Python wheels, unless those are for another CPU architecture."""
 
 import hashlib
 import os
@@ -27,7 +27,9 @@ def write_wheel(directory: Path, platform: str) -> str:
 
 
 @pytest.mark.parametrize(("carried", "origin"), [("any", "build"), ("linux_other", "sample")])
-def test_package_index_is_used_only_if_offline_wheels_do_not_fit(tmp_path, carried, origin) -> None:
+def test_package_index_is_used_only_if_no_offline_wheels_match_the_platform(
+    tmp_path, carried, origin
+):
     hashes = write_wheel(tmp_path / "build", carried), write_wheel(tmp_path / "index/sample", "any")
     (tmp_path / "lock").write_text(f"sample==1 {hashes[0] if origin == 'build' else hashes[1]}\n")
     script = SCRIPT.read_text().replace("/build/venv/bin/python", sys.executable)

@@ -12,7 +12,9 @@ ALPHABET = string.ascii_letters + string.digits + "-_"
 
 
 def test_scanner_finds_key_in_secret_manifest_but_not_in_job_manifest(tmp_path) -> None:
-    """The keys cover every first character, and range from the lowest entropy to the highest."""
+    """Detection must not depend on which random key is generated, so the sample keys cover every
+    first character and the whole range of entropy.
+    """
     draw = random.Random(0)
     keys = [first + "".join(draw.choices(ALPHABET, k=39)) for first in ALPHABET]
     keys += ["a" * 40, "-" * 40, ALPHABET[:40]]

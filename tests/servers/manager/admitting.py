@@ -17,7 +17,10 @@ from tests.servers.manager.initialised_cluster import InitialisedCluster
 
 
 def build_admission(cluster: InitialisedCluster) -> ManagerAdmission:
-    """Return the handler of managers' join requests. SQLite suffices, as `admit` adds no member."""
+    """Return the handler of managers' join requests.
+
+    It normally needs etcd, but its `admit` method adds no etcd member and so works on SQLite.
+    """
     engine = cast("EtcdEngine", cluster.started.engine)
     return ManagerAdmission(
         cluster.store,

@@ -1,4 +1,4 @@
-"""An in-process cluster without listeners, whose real store holds the records of `init`."""
+"""An in-process cluster for tests: a real store as `strongroom init` leaves it, but no network."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -91,7 +91,7 @@ async def initialise_cluster(
 
 
 class EngineReportingEtcd:
-    """Wraps an engine so that its status reports etcd of the given version."""
+    """Wraps a storage engine so that it claims to be etcd of a given version."""
 
     def __init__(self, engine: Engine, version: str) -> None:
         self._engine, self._version = engine, version

@@ -35,7 +35,10 @@ async def run_manager(config: Config) -> AsyncIterator[Lifecycle]:
 
 
 def is_in_state(manager: Lifecycle, state: State) -> bool:
-    """Return whether a manager is in `state`. Unlike `is`, a call does not make mypy narrow it."""
+    """Return whether a manager is in `state`.
+
+    An inline `manager.state is state` would make mypy assume that the state never changes.
+    """
     return manager.state is state
 
 

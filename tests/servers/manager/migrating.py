@@ -63,7 +63,7 @@ async def migrate(manager: Lifecycle) -> list[str]:
 
 
 def read_engine_and_value(manager: Lifecycle) -> tuple[str, bytes]:
-    """Return the engine's kind, and the secret's value."""
+    """Return which storage engine the manager uses, and the value of its only secret."""
     serving = manager.serving()
     stored = serving.store.view.table(Kind.SECRET).get("s")
     assert stored is not None

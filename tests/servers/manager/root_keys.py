@@ -52,7 +52,9 @@ class Manager:
 
 
 async def advance_rotation(*managers: Manager, rounds: int = 8) -> None:
-    """Run rounds of the root key rotation. The first manager runs the cluster-wide duties."""
+    """Advance a root key rotation on the given managers; the first runs the cluster's background
+    jobs.
+    """
     for _ in range(rounds):
         for manager in managers:
             await manager.store.barrier()

@@ -1,4 +1,6 @@
-"""The background duties that one elected manager runs, and each manager's periodic write probe."""
+"""Tests the background jobs that one elected manager runs, and each manager's periodic check that
+its store is writable.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -31,7 +33,7 @@ TIMEOUT_S = 30.0
 
 
 class EngineWithoutHolders:
-    """A real engine whose `holders` can fail."""
+    """Wraps a real storage engine so that a test can make the lookup of lease holders fail."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -42,7 +44,7 @@ class EngineWithoutHolders:
         return getattr(self._engine, name)
 
     async def holders(self) -> dict[str, str]:
-        """Ask the engine, or fail as if there were no quorum."""
+        """Return the lease holders from the real storage engine, or fail as if it had no quorum."""
         self.calls += 1
         if self.fail_next:
             self.fail_next -= 1
@@ -92,7 +94,7 @@ def get_node_state(lab: ControlLab, node_id: NodeId) -> NodeState:
     return stored.record.state
 
 
-async def test_duty_holder_places_services_and_resigns_when_stopped(
+async def test_manager_elected_for_background_jobs_places_services_and_resigns_when_stopped(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.join("one")
@@ -104,10 +106,12 @@ async def test_duty_holder_places_services_and_resigns_when_stopped(
     assert "placement" not in await stores.engine.holders()
 
 
-async def test_duties_are_acquired_again_after_failure(
+async def test_leadership_of_background_jobs_is_acquired_again_after_a_failure(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
-    """If a failed manager kept the duties, no manager would place services any more."""
+    """Only the elected manager assigns services to nodes. If it stayed elected after a failure, no
+    manager would assign them.
+    """
     engine = EngineWithoutHolders(stores.engine)
     engine.fail_next = 1
     await lab.join("one")
@@ -118,7 +122,7 @@ async def test_duties_are_acquired_again_after_failure(
     assert engine.calls > 1
 
 
-async def test_manager_resigns_duties_while_it_cannot_write(
+async def test_manager_gives_up_background_jobs_while_it_cannot_write_to_the_store(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     able = True
@@ -148,7 +152,7 @@ async def test_running_manager_holds_its_liveness_lease(
             await asyncio.sleep(0.01)
 
 
-async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
+async def test_restarted_manager_still_counts_as_alive_when_its_old_liveness_lease_ends(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     name = ALIVE_PREFIX + "m1"
@@ -161,7 +165,7 @@ async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
         assert name in await stores.engine.holders()
 
 
-async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
+async def test_nodes_of_a_dead_manager_are_marked_down_unless_they_reconnect(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     lost, back = await lab.join("lost", ready=False), await lab.join("back", ready=False)
@@ -180,7 +184,7 @@ async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
     assert get_node_state(lab, back) == NodeState.READY
 
 
-async def test_former_duty_holder_cannot_mark_node_down(
+async def test_manager_that_lost_leadership_cannot_mark_a_node_as_down(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     node_id = await lab.join("one")
@@ -195,7 +199,7 @@ async def test_former_duty_holder_cannot_mark_node_down(
 
 
 class FailingEngine:
-    """A real engine whose writes and alarms a test can replace."""
+    """Wraps a real storage engine so that a test can fake its write results and its alarms."""
 
     def __init__(self, lab: StoreFixture) -> None:
         self._engine = lab.engine
@@ -252,7 +256,7 @@ async def test_idle_manager_writes_rarely(stores: StoreFixture, probe: Writabili
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_every_probe_writes_while_disk_is_nearly_full(
+async def test_every_store_health_probe_tries_a_write_while_the_disk_is_nearly_full(
     probe: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await probe.check_once()
@@ -262,10 +266,12 @@ async def test_every_probe_writes_while_disk_is_nearly_full(
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_failed_commit_makes_next_probe_write(
+async def test_store_health_probe_tries_a_write_after_a_failed_commit(
     stores: StoreFixture, store: SealedStore, probe: Writability
 ) -> None:
-    """A quota or a disk error does not show in the free space."""
+    """Checking free disk space is not enough: only a write reveals an exceeded quota or a disk
+    error.
+    """
     await probe.check_once()
     stores.engine._file.quota_pages = (await stores.engine.status()).size_bytes // 4096 + 20
     record = RequestRecord(
@@ -278,7 +284,7 @@ async def test_failed_commit_makes_next_probe_write(
     assert not await does_probe_write(probe)
 
 
-async def test_idle_manager_notices_at_once_that_it_is_cut_off(
+async def test_idle_manager_notices_a_lost_quorum_at_once(
     store: SealedStore, engine: FailingEngine, probe: Writability
 ) -> None:
     await probe.check_once()
@@ -298,7 +304,7 @@ async def test_idle_manager_notices_at_once_that_it_is_cut_off(
         (None, ("memberID:1 alarm:CORRUPT",), writability.ALARM),
     ],
 )
-async def test_store_that_reads_but_does_not_write_is_reported(
+async def test_readable_but_unwritable_store_is_reported(
     store: SealedStore,
     engine: FailingEngine,
     probe: Writability,
@@ -306,7 +312,7 @@ async def test_store_that_reads_but_does_not_write_is_reported(
     alarms: tuple[str, ...],
     reason: str,
 ) -> None:
-    """A read barrier still succeeds on such a store, so it cannot detect the fault."""
+    """A health probe that only reads would miss a store that refuses writes."""
     engine.outcome, engine.alarms = outcome, alarms
     await store.barrier()
     await probe.check_once()
@@ -323,7 +329,7 @@ async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, probe, monkeyp
     assert probe.reason == writability.DISK_FULL.format(probe.directory)
 
 
-async def test_duties_are_resigned_only_after_prolonged_write_failure(
+async def test_manager_gives_up_background_jobs_only_after_prolonged_write_failure(
     stores: StoreFixture, engine: FailingEngine, probe: Writability
 ) -> None:
     await probe.check_once()
@@ -341,10 +347,12 @@ async def test_duties_are_resigned_only_after_prolonged_write_failure(
     assert not probe.is_lost()
 
 
-async def test_view_that_lags_behind_writes_is_reported(
+async def test_in_memory_copy_of_the_store_is_reported_if_it_lags_behind_writes(
     probe: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The engine accepts writes, but the manager's watch has ended."""
+    """Writes still succeed, but the manager no longer receives the change events that update its
+    copy.
+    """
     await probe.check_once()
     assert probe.reason == ""
     await probe.store.close()

@@ -1,4 +1,6 @@
-"""An idle manager's rare write probes fill etcd's write-ahead log as fast as frequent ones."""
+"""An idle manager probes its store with fewer writes, yet adds as many bytes to etcd's write-ahead
+log as frequent probes would.
+"""
 
 from strongroom.cluster.manager import writability
 from strongroom.cluster.manager.storage import space_estimates
@@ -14,7 +16,9 @@ def measure_wal(root):
         return len(file.read(1 << 20).rstrip(b"\0"))
 
 
-async def test_idle_probes_write_as_many_wal_bytes_in_fewer_writes(tmp_path, seed, monkeypatch):
+async def test_idle_managers_infrequent_probes_add_as_many_wal_bytes_as_frequent_probes(
+    tmp_path, seed, monkeypatch
+):
     monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # tolerate a stall of the machine
     async with etcd_cluster(tmp_path) as (member,):
         lab = await initialise_store(member.engine, seed)

@@ -28,7 +28,7 @@ def build_example_path(route):
 
 
 @pytest.mark.parametrize("feature", FEATURES.routes, ids=lambda feature: feature.paths)
-def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
+def test_each_feature_route_lies_under_a_url_path_that_the_feature_declares(cases, feature):
     loaded = feature.load(build_applications(cases).parts)
     assert bool(loaded.join) == bool(feature.join_paths)
     for paths, routers in (
@@ -40,7 +40,7 @@ def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
 
 
 @pytest.mark.parametrize("create", ["create_api", "create_join_api", "create_local_api"])
-def test_routes_of_the_core_neither_load_nor_hide_a_feature(cases, create):
+def test_core_routes_neither_trigger_loading_of_feature_routes_nor_shadow_them(cases, create):
     app = getattr(build_applications(cases), create)()
     core = list(app.routes)
     for route in core:
@@ -64,13 +64,13 @@ def test_openapi_schema_includes_routes_not_yet_loaded(cases):
     assert "/v1/login" in build_applications(cases).create_join_api().openapi()["paths"]
 
 
-def test_create_once_shares_object_within_but_not_between_managers(cases):
+def test_create_once_helper_caches_one_object_per_manager(cases):
     first, second = (build_applications(cases).parts for _ in range(2))
     assert first.create_once(event_places) is first.create_once(event_places)
     assert first.create_once(event_places) is not second.create_once(event_places)
 
 
-def test_metrics_address_is_refused_without_the_feature():
+def test_metrics_address_is_refused_if_the_metrics_feature_is_absent():
     config = load(None, {**MINIMAL_SETTINGS, "metrics_listen": "127.0.0.1:7446"})
     FEATURES.check_settings(config)
     Features().check_settings(load(None, MINIMAL_SETTINGS))
@@ -78,7 +78,7 @@ def test_metrics_address_is_refused_without_the_feature():
         Features().check_settings(config)
 
 
-def test_manager_starts_without_the_code_of_unused_features():
+def test_manager_starts_without_importing_unused_features():
     code = "import sys, strongroom.cluster.manager.process; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     unused = r"joserfc|sansldap|api\.docker|features\..*\.(routes|operations|check|provider)"

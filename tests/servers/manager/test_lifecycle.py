@@ -111,7 +111,9 @@ async def test_refused_init_leaves_data_directory_empty(
 
 
 async def test_init_that_failed_half_way_can_be_repeated(config: Config) -> None:
-    """Another process writes a seal file meanwhile: the store exists, but its key is not saved."""
+    """The first `init` creates the store but cannot save its key, because another process has
+    written the key's file (the seal file) meanwhile.
+    """
     async with run_manager(config) as manager:
         founding_ = asyncio.create_task(manager.init(build_init_request(manager.new_unlock_key())))
         async with asyncio.timeout(TIMEOUT_S):
@@ -136,7 +138,9 @@ async def test_init_replaces_data_of_interrupted_init(config: Config) -> None:
         assert is_in_state(manager, State.SERVING)
 
 
-async def test_data_without_a_seal_file_are_not_overwritten(config: Config) -> None:
+async def test_init_does_not_overwrite_existing_data_whose_sealed_key_file_is_missing(
+    config: Config,
+):
     await init_and_stop(config)
     config.seal_file.rename(config.data_dir.parent / "seal")
     for attempt in (_init, _join):
@@ -158,8 +162,12 @@ async def _join(manager: Lifecycle) -> None:
         pass
 
 
-async def test_leftover_init_marker_does_not_let_init_delete_cluster(config: Config) -> None:
-    """A marker file without a seal file means an interrupted `init`, whose data are deleted."""
+async def test_stale_init_in_progress_marker_does_not_let_init_delete_a_working_cluster(
+    config: Config,
+):
+    """`init` deletes existing data if it finds its in-progress marker but no sealed key file. A
+    stale marker must not cause that when a working cluster loses its key file.
+    """
     unlock_key = await init_and_stop(config)
     (config.data_dir / FOUNDING_MARK).touch()
     async with run_manager(config) as manager:
@@ -197,7 +205,7 @@ async def test_wrong_unlock_key_changes_nothing(config: Config) -> None:
         assert (await unlock_manager(manager, unlock_key))[-1] == Step(done=True)
 
 
-async def test_unlock_of_serving_manager_verifies_key(config: Config) -> None:
+async def test_unlocking_an_already_unlocked_manager_still_refuses_a_wrong_key(config: Config):
     unlock_key = await init_and_stop(config)
     async with run_manager(config) as manager:
         for _ in range(2):
@@ -207,7 +215,7 @@ async def test_unlock_of_serving_manager_verifies_key(config: Config) -> None:
         assert manager.state is State.SERVING
 
 
-async def test_empty_manager_cannot_be_unlocked(config: Config) -> None:
+async def test_uninitialised_manager_cannot_be_unlocked(config: Config) -> None:
     async with run_manager(config) as manager:
         with pytest.raises(Conflict, match="strongroom init"):
             await unlock_manager(manager, manager.new_unlock_key())
@@ -216,7 +224,7 @@ async def test_empty_manager_cannot_be_unlocked(config: Config) -> None:
 
 
 async def test_unlock_fails_if_store_was_emptied(config: Config) -> None:
-    """An empty store with a seal file means lost data, which must not go unnoticed."""
+    """An initialised manager with an empty store has lost its data, which must not go unnoticed."""
     unlock_key = await init_and_stop(config)
     for file in config.engine_dir.iterdir():
         file.unlink()
@@ -245,7 +253,7 @@ async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) 
         assert "SQLITE_CORRUPT" in str((await manager.status())["reason"])
 
 
-async def test_local_root_renews_an_operator(config: Config) -> None:
+async def test_local_root_user_can_renew_an_operators_certificate(config: Config) -> None:
     async with run_manager(config) as manager:
         await manager.init(build_init_request(manager.new_unlock_key()))
         reply = await manager.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
@@ -269,7 +277,7 @@ async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
         assert status["cluster"]["secrets"] == 0
 
 
-async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Config) -> None:
+async def test_port_in_use_is_reported_at_startup_before_any_key_is_asked_for(config: Config):
     listening = (config.api_listen.host, config.api_listen.port)
     with (
         socket.create_server(listening),
@@ -286,7 +294,7 @@ def assert_ports_reserved(*addresses: Address) -> None:
             socket.create_connection(tuple(address)).close()
 
 
-async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config: Config) -> None:
+async def test_manager_keeps_its_ports_bound_while_uninitialised_paused_or_locked(config: Config):
     config = replace(config, etcd=require_etcd())
     async with run_manager(config) as manager:
         assert_ports_reserved(config.api_listen, config.join_listen)
@@ -312,8 +320,8 @@ async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config
         assert is_in_state(manager, State.SERVING)
 
 
-async def test_peer_port_in_use_fails_init_and_join_before_any_write(config: Config) -> None:
-    """This happens if a second cluster on the same machine changes only its API ports."""
+async def test_etcd_peer_port_in_use_fails_init_and_join_before_any_write(config: Config) -> None:
+    """etcd's peer port collides if a second cluster on a machine changes only its API ports."""
     message = f"{config.peer_listen} cannot be used"
     with socket.create_server((config.peer_listen.host, config.peer_listen.port)):
         async with run_manager(config) as manager:
@@ -339,8 +347,10 @@ except RuntimeError as error:
 """
 
 
-def test_log_says_that_no_thread_can_start() -> None:
-    """Texts of other errors could quote a secret, so the log has only their type."""
+def test_failure_to_start_a_thread_is_logged_with_its_message() -> None:
+    """Errors are normally logged by type only, as their messages could quote a secret. "can't start
+    new thread" is safe, so it is logged in full.
+    """
     done = subprocess.run(
         [sys.executable, "-c", NO_MEMORY], capture_output=True, text=True, check=True
     )

@@ -67,7 +67,9 @@ print('CANARY' in open(f'/proc/{sys.argv[1]}/environ').read())
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize(("mode", "is_locked"), [("free", True), ("restricted", False)])
-def test_hardening_takes_each_measure_that_is_permitted(mode: str, is_locked: bool) -> None:
+def test_process_hardening_applies_every_protection_that_the_system_permits(
+    mode: str, is_locked: bool
+):
     """Hardening disables core dumps and locks memory, and logs a measure that is not permitted."""
     done = subprocess.run(
         [sys.executable, "-c", HARDENING, mode], capture_output=True, text=True, check=True
@@ -85,7 +87,9 @@ def test_hardening_takes_each_measure_that_is_permitted(mode: str, is_locked: bo
 @pytest.mark.threat("T-29")
 @pytest.mark.control("T-29", without="cluster/manager/process.py::harden")
 def test_process_of_same_uid_cannot_read_manager_environment() -> None:
-    """A thief with the manager's uid reads /proc/PID, which works without hardening."""
+    """Without hardening, an attacker with the manager's uid could read its environment from
+    /proc/PID.
+    """
     with run_target_process("hardened") as pid:
         assert Path(f"/proc/{pid}/environ").stat().st_uid == 0
         refused = read_as_nobody(pid)
@@ -99,7 +103,7 @@ def test_process_of_same_uid_cannot_read_manager_environment() -> None:
 @pytest.mark.needs_root
 @pytest.mark.threat("T-29")
 def test_non_dumpable_flag_alone_prevents_core_dump(tmp_path: Path) -> None:
-    """Both processes may write core files of any size; the one that is not dumpable writes none."""
+    """Crashes a dumpable and a non-dumpable process, both without a limit on core file size."""
     assert not crash_process(tmp_path / "hardened", "")
     if not Path("/proc/sys/kernel/core_pattern").read_text().startswith("|"):
         assert crash_process(tmp_path / "control", "ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)")
@@ -118,7 +122,9 @@ def crash_process(directory: Path, then: str) -> bool:
 
 @contextmanager
 def run_target_process(mode: str) -> Iterator[int]:
-    """Run a process of the user nobody with a value in its environment."""
+    """Run a process as the user `nobody`, with a secret in its environment for the test to try to
+    steal.
+    """
     child = subprocess.Popen(
         [sys.executable, "-c", HOLDING, mode], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         text=True, env={"CANARY": "1"},

@@ -65,7 +65,9 @@ class TwoManagers:
 
 
 def _build_records(lost: Config) -> tuple[Record, ...]:
-    """Return the second manager's records, join tokens, and rights that may be removed later."""
+    """Return store records for the manager that will be lost, for join tokens, and for access
+    rights.
+    """
     return (
         build_sign_on_record(),
         TeamRecord(id="red", members={}, groups={"dev": Level.USE}, grants={}, created_at=0.0),

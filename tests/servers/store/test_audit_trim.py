@@ -107,7 +107,7 @@ async def test_trim_moves_audit_records_from_store_to_export(
     assert await find_faults(lab) == set()
 
 
-async def test_each_trim_continues_from_previous_checkpoint(
+async def test_each_audit_trim_continues_where_the_previous_trim_ended(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     seen: dict[tuple[str, int], AuditRecord] = {}
@@ -165,7 +165,9 @@ async def test_damaged_export_fails_verification(
 async def write_trimmed_history(
     lab: StoreFixture, store: SealedStore, directory: Path
 ) -> dict[str, bytes]:
-    """Change nodes before and after a trim; return their original ciphertexts, by name."""
+    """Update node records before and after trimming the audit log; return their original
+    ciphertexts, by name.
+    """
     await create_nodes(store, "old", "gone", "kept", "later")
     states = {
         name: (await lab.entry(lab.key(Kind.NODE, name))).value for name in ("old", "gone", "later")
@@ -209,7 +211,7 @@ async def test_deleted_audit_record_after_checkpoint_is_detected(
     assert "audit" in await find_faults(lab)
 
 
-async def test_deleting_newest_audit_records_but_not_their_changes_is_detected(
+async def test_deleting_the_newest_audit_records_is_detected_if_the_changes_they_logged_remain(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
@@ -378,7 +380,7 @@ async def list_boot_ids(store: SealedStore) -> set[str]:
     return {stored.record.boot for stored in store.view.audit_streams.values()}
 
 
-async def test_trim_drops_chains_of_earlier_boots_but_not_of_idle_managers(
+async def test_trim_drops_audit_chains_of_earlier_manager_runs_but_keeps_those_of_idle_managers(
     lab: StoreFixture, tmp_path: Path
 ) -> None:
     idle = await lab.open("m2", "idle")
@@ -419,7 +421,7 @@ async def test_trim_drops_audit_chains_of_removed_manager(
     assert await find_faults(lab) == set()
 
 
-async def test_audit_growth_counts_only_records_after_checkpoint(
+async def test_audit_log_growth_counts_only_records_added_since_the_last_trim(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     trim_here = build_trimmer(lab, store, tmp_path)
@@ -434,7 +436,7 @@ async def test_audit_growth_counts_only_records_after_checkpoint(
 
 
 class InterruptedEngine:
-    """Wraps a real engine, and runs a function before the next page is listed."""
+    """Wraps a real storage engine, and runs a callback before it lists the next page of keys."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -452,7 +454,7 @@ class InterruptedEngine:
         return await list_page(prefix, **options)
 
 
-async def test_trim_during_integrity_check_causes_no_fault(
+async def test_trimming_the_audit_log_during_an_integrity_check_causes_no_false_alarm(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     engine = InterruptedEngine(lab.engine)
@@ -495,7 +497,9 @@ async def test_trim_on_etcd_exports_records_and_tampering_is_still_detected(
 async def test_trim_never_rescans_deleted_audit_records(
     lab: StoreFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Listings scan deleted keys too, so starting each from the first key takes quadratic time."""
+    """The storage engine also scans deleted keys when it lists a range. A trim that started each
+    listing at the first key would take quadratic time.
+    """
     monkeypatch.setattr(audit_trim, "RECORDS_PER_DELETE", 2)
     engine = PassingEngine(lab.engine)
     store = await lab.open(engine=engine)

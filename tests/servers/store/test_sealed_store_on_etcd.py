@@ -20,7 +20,7 @@ from tests.harness.servers.etcd_cluster import etcd_cluster, find_leader
 
 
 async def verify_audit(lab: StoreFixture, store: SealedStore) -> int:
-    """Verify every chain; return how many audit entries they hold."""
+    """Verify every hash chain of the audit log; return the total number of entries."""
     await store.barrier()
     count = 0
     for stream in store.view.audit_streams:

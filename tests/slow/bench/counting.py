@@ -77,9 +77,10 @@ class CountingEngine:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Count the transaction, and forward it to the real engine.
+        """Count the transaction, and forward it to the real storage engine.
 
-        A barrier's one-byte write is not counted, because it only happens on a slow machine.
+        The one-byte write that a read barrier may make is not counted, as it occurs only on slow
+        machines.
         """
         if not compares and [_count_bytes(write) - len(write.key) for write in operations] == [1]:
             return await self._engine.transact(request_id, compares, operations)

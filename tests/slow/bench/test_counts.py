@@ -1,7 +1,7 @@
-"""Limits the transactions, encryptions and calls that creating, issuing and rotating may need.
+"""Limits the transactions, encryptions and calls needed to create, deliver and rotate a secret.
 
-Unlike times, these counts hold on any machine. The limits are today's counts, with some margin for
-function calls. A change that raises a limit must give its reason here.
+Unlike timings, these counts are the same on any machine. The limits are the current counts, with
+some margin for function calls. A change that raises a limit must give its reason here.
 """
 
 import asyncio
@@ -146,7 +146,7 @@ async def test_concurrent_secret_creates_share_transactions(
     assert counts.work <= 430 * TOGETHER
 
 
-async def test_issuing_secret_to_node_needs_a_transaction_only_the_first_time(
+async def test_delivering_a_secret_to_a_node_needs_a_transaction_only_the_first_time(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -283,7 +283,9 @@ async def test_agent_sessions_opened_concurrently_share_transactions(
 async def test_coroutine_counts_as_one_call_regardless_of_thread_timing(
     lab: DispatchLab, engine: CountingEngine, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A write suspends once more if its watch event arrives after its transaction's result."""
+    """Thread timing changes how often a store write is suspended, as its change event may arrive
+    before or after its result. Counting each resumption would make call counts vary.
+    """
     transact, watch = stores.engine.transact, lab.store.view.wait_for
 
     async def transact_late(*arguments):

@@ -25,7 +25,7 @@ def test_rates_and_seconds_are_converted_to_milliseconds() -> None:
     assert math.isnan(to_milliseconds(3, "MB"))
 
 
-def test_measured_time_is_divided_by_total_time_of_unavoidable_steps() -> None:
+def test_overhead_ratio_is_measured_time_divided_by_time_of_unavoidable_steps() -> None:
     rows = [Row.of(targets.TO_FILE, "ms", [20.0]), Row.of(WRITE, "1/s", [400.0])]
     (found,) = compute_distances(extract_values(rows))
     assert found.floor_ms == 5.0
@@ -44,7 +44,7 @@ def test_operation_is_left_out_if_a_needed_measurement_is_missing() -> None:
     assert compute_distances(extract_values(missing)) == []
 
 
-def test_no_operation_is_listed_twice_in_table_of_floors() -> None:
+def test_no_operation_is_listed_twice_in_the_table_of_minimum_possible_times() -> None:
     rows = [path.row for path in PATHS]
     assert len(set(rows)) == len(rows)
 

@@ -104,7 +104,7 @@ def test_benchmark_page_shows_every_missed_target():
     assert "".join(tables).count("**missed**") == len(missed)
 
 
-def test_release_comparison_shows_both_costs_and_marks_missed_target():
+def test_release_comparison_shows_old_and_new_measurements_and_flags_a_missed_target():
     rows = [
         compare(targets.RESIDENT, "MB", [[95], [100]]),
         compare(targets.FAILOVER, "ms", [[500], [1_000]]),

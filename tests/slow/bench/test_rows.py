@@ -58,7 +58,7 @@ class CountingSide:
         return float(self.created)
 
 
-def test_peer_benchmark_times_listing_before_it_creates_more_secrets() -> None:
+def test_product_comparison_measures_listing_speed_before_creating_more_secrets() -> None:
     samples = compare([CountingSide(), CountingSide()], Amount(5, 5), 3, 1)
     assert samples[Work.LIST, "counting"] == [0.0] * 6
     assert samples[Work.CREATE_TOGETHER, "counting"] == [10.0, 10.0, 20.0, 20.0, 30.0, 30.0]
@@ -74,7 +74,7 @@ class FailoverSide(CountingSide):
         return self._seconds if work is Work.LOSE_LEADER else None
 
 
-def test_system_with_slow_failover_gets_fewer_samples_but_still_a_ratio() -> None:
+def test_system_with_slow_failover_is_sampled_less_often_but_still_compared() -> None:
     sides = [FailoverSide("ours", 0.5), FailoverSide("quick", 3), FailoverSide("slow", 30)]
     rows = build_rows(sides, compare(sides, Amount(5, 5), 1, 7))
     assert [(row.value, row.n) for row in rows] == [(0.5, 7), (3, 7), (30, 3), (6, 7), (60, 3)]
@@ -87,7 +87,7 @@ def test_row_of_skipped_benchmark_shows_the_reason() -> None:
     assert "not run: no program" in as_table([row])
 
 
-def test_report_names_python_version_and_optimised_builds_are_detected() -> None:
+def test_report_states_the_python_version_and_detects_optimised_builds() -> None:
     assert f"Python {platform.python_version()}" in as_report([])
     plain = {"CONFIG_ARGS": "'--enable-shared'", "PGO_PROF_USE_FLAG": "-fprofile-use"}
     debian = plain | {"PGO_PROF_USE_FLAG": ""}
@@ -95,7 +95,7 @@ def test_report_names_python_version_and_optimised_builds_are_detected() -> None
     assert [is_optimised(build) for build in (plain, debian, optimised)] == [False, True, True]
 
 
-def test_benchmark_report_names_processor_model() -> None:
+def test_benchmark_report_states_the_processor_model() -> None:
     cpuinfo = "model\t\t: 85\nmodel name\t: Intel(R) Xeon(R)  Processor @ 2.00GHz\nstepping\t: 7\n"
     assert parse_processor(cpuinfo) == "Intel Xeon Processor @ 2.00GHz"
     assert parse_processor("CPU part\t: 0xd0c\n") == platform.machine()
@@ -110,7 +110,7 @@ def test_percentile_returns_an_actual_sample_but_interpolates_the_median() -> No
     assert percentile([7.0], 1.0) == 7.0
 
 
-def test_target_names_contain_the_sizes_of_a_full_benchmark_run() -> None:
+def test_benchmark_target_names_state_the_workload_sizes_that_a_full_run_uses() -> None:
     rotations = sides.FULL.rotations
     sizes = {
         targets.LISTED: LISTED,

@@ -58,13 +58,13 @@ def test_unknown_secret_name_suggests_secret_ls(admin):
     assert "\ndb " in admin.follow_advice("secret ls")
 
 
-def test_rotate_generate_without_a_generator_suggests_a_valid_generator(cluster, admin):
+def test_generate_flag_on_a_secret_without_a_generator_suggests_a_valid_generator(cluster, admin):
     admin.run_failing(1, "secret rotate db --generate")
     admin.run_ok("secret rotate db " + admin.extract_from_message(r"(--generate \w+),"))
     assert len(read_files(cluster)["db"]) == 32
 
 
-def test_rotate_every_without_generate_suggests_the_missing_flag(cluster, admin):
+def test_rotate_every_flag_without_generate_flag_suggests_adding_it(cluster, admin):
     line = "secret create key --rotate-every 1h"
     admin.run_failing(2, line, b"typed")
     admin.run_ok(f"{line} " + admin.extract_from_message(r"(--generate \w+),"))
@@ -110,7 +110,7 @@ def test_creating_an_existing_service_suggests_service_update(cluster, admin):
     assert read_files(cluster) == {"db": b"one", "key": b"new"}
 
 
-def test_flag_suggested_for_remove_secret_detaches_only_that_secret(cluster, admin):
+def test_unknown_remove_secret_flag_suggests_a_flag_that_detaches_only_that_secret(cluster, admin):
     admin.run_ok("secret create key", b"other")
     admin.run_ok("service update web --secret-add key")
     admin.run_failing(2, "service update web --remove-secret db")
@@ -118,7 +118,7 @@ def test_flag_suggested_for_remove_secret_detaches_only_that_secret(cluster, adm
     assert read_files(cluster) == {"key": b"other"}
 
 
-def test_flag_suggested_for_add_secret_keeps_the_other_secrets(cluster, admin):
+def test_unknown_add_secret_flag_suggests_a_flag_that_keeps_the_other_secrets(cluster, admin):
     admin.run_ok("secret create key", b"other")
     admin.run_failing(2, "service update web --add-secret key")
     admin.run_ok(f"service update web {admin.extract_from_message('did you mean `(.*?)`')} key")
@@ -132,7 +132,7 @@ def test_template_with_an_unattached_secret_suggests_the_secret_flag(cluster, ad
     assert read_files(cluster, "shop")["settings"] == b"password=one"
 
 
-def test_node_hostname_constraint_suggests_node_name(cluster, admin):
+def test_error_for_a_node_hostname_constraint_suggests_using_node_name(cluster, admin):
     cluster.add_agent()
     admin.run_failing(1, "service create shop --secret db --constraint node.hostname==n2")
     constraint = admin.extract_from_message(r"(node\.name==\w+)", VALUE="n2")
@@ -217,7 +217,7 @@ def test_config_update_suggests_creating_and_attaching_a_new_config(cluster, adm
     assert read_files(cluster) == {"db": b"one", "old": b"quiet"}
 
 
-def test_events_since_a_duration_suggests_audit_query(admin):
+def test_events_command_with_a_since_duration_suggests_the_audit_query_command(admin):
     admin.run_failing(1, "events --since 1h")
     assert "secret.create" in admin.follow_advice("audit query")
 
@@ -238,7 +238,7 @@ def test_node_add_and_service_scale_suggest_working_commands(cluster, admin):
 
 
 @pytest.mark.parametrize(("code", "line"), [(1, "secret ls"), (2, "login")])
-def test_user_without_a_context_is_advised_to_run_operator_enrol(
+def test_user_without_cli_credentials_is_advised_to_run_operator_enrol(
     cluster, admin, newcomer, code, line
 ):
     token = admin.run_ok("operator add bob --role admin")
@@ -253,7 +253,7 @@ def test_adding_an_existing_operator_suggests_how_to_get_a_new_token(admin, bob)
     assert bob.run_ok("secret ls -q") == ""
 
 
-def test_denied_secret_create_suggests_a_team_and_then_a_label(admin, bob):
+def test_denied_secret_create_suggests_joining_a_team_and_then_adding_its_label(admin, bob):
     admin.run_ok("team create shop --grant team=shop:control")
     bob.run_failing(3, line := "secret create key", b"new")
     admin.run_ok(bob.command("team update", TEAM="shop"))
@@ -262,7 +262,7 @@ def test_denied_secret_create_suggests_a_team_and_then_a_label(admin, bob):
     assert bob.run_ok("secret ls -q") == "key\n"
 
 
-def test_flag_suggested_for_member_rm_removes_the_members_access(admin, bob):
+def test_unknown_member_rm_flag_suggests_a_flag_that_removes_the_team_member(admin, bob):
     admin.run_ok("secret label db team=shop")
     admin.run_ok("team create shop --member bob:view --grant team=shop:control")
     assert bob.run_ok("secret ls -q") == "db\n"
@@ -271,7 +271,9 @@ def test_flag_suggested_for_member_rm_removes_the_members_access(admin, bob):
     assert bob.run_ok("secret ls -q") == ""
 
 
-def test_operator_lost_in_a_snapshot_revert_is_advised_to_enrol_again(cluster, admin, request):
+def test_operator_erased_by_reverting_to_a_snapshot_is_advised_to_enrol_again(
+    cluster, admin, request
+):
     snapshot = Snapshot(cluster)
     bob = request.getfixturevalue("bob")
     for number in range(10):

@@ -15,7 +15,7 @@ def _has_dropped_epoch(cluster: RunningCluster) -> bool:
 
 
 def _check_archives(cluster: RunningCluster) -> None:
-    """Export every manager's audit archives, and check that an entry names the secret."""
+    """Export every manager's audit archives, and check that an entry mentions the test's secret."""
     found = []
     for manager in cluster.managers:
         for name in _list_archives(manager):
@@ -35,7 +35,7 @@ def _run_audit(manager: ManagerProcess, verb: str, *arguments: str) -> str:
     return InProcessCommandLine(manager.base / "root").ok("audit", verb, *arguments, *socket)
 
 
-def test_cluster_restarts_cleanly_after_key_rotate_archives_old_audit_entries() -> None:
+def test_cluster_restarts_cleanly_after_a_key_rotation_has_archived_old_audit_entries() -> None:
     with simulated_cluster(managers=3, agents=1) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_031, "credential")

@@ -1,4 +1,4 @@
-"""Service certificates stay valid when clocks differ and no majority of managers agrees."""
+"""Service certificates stay valid even if no majority of managers agrees on the time."""
 
 import contextlib
 import os
@@ -17,7 +17,10 @@ MINUTE, HOUR = 60, 3_600
 
 
 class Site:
-    """A cluster whose node runs the service `web`. `ahead_s` maps members to their clock errors."""
+    """A cluster whose node runs the service `web`.
+
+    `ahead_s` says by how many seconds each manager's or node's clock is ahead.
+    """
 
     def __init__(self, cluster):
         self.cluster, self.agent, self.ahead_s = cluster, cluster.agents[0], {}
@@ -85,7 +88,7 @@ def test_certificate_is_renewed_once_node_and_manager_clocks_both_jump_ahead(fir
 
 @pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize("error_s", [-2 * HOUR, pytest.param(2 * HOUR, marks=pytest.mark.long)])
-def test_first_and_later_certificates_come_from_the_manager_with_the_right_time(error_s):
+def test_service_certificates_stay_valid_if_one_of_two_managers_has_a_wrong_clock(error_s):
     with new_site(managers=2, service_ttl_s=MINUTE) as site:
         site.ahead_s = {site.find_manager(): error_s}
         site.create_service()
@@ -130,7 +133,7 @@ def test_ca_rotation_waits_until_the_only_managers_clock_is_corrected(error_s):
 @pytest.mark.parametrize(
     ("managers", "error_s"), [(1, -2 * HOUR), (1, -310), (1, 40), (1, 2 * HOUR), (2, 2 * HOUR)]
 )
-def test_a_node_with_a_wrong_clock_gets_its_regular_renewals_and_no_more(managers, error_s):
+def test_wrong_node_clock_causes_no_extra_or_missed_certificate_renewals(managers, error_s):
     with new_site(managers, service_ttl_s=MINUTE) as site:
         site.create_service()
         site.ahead_s = {site.agent.name: error_s}
@@ -140,7 +143,9 @@ def test_a_node_with_a_wrong_clock_gets_its_regular_renewals_and_no_more(manager
 
 @pytest.mark.long
 def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
-    """By the wrong clock, the old certificate looks new and its replacement is not yet valid."""
+    """To an agent whose clock was set back, its old certificate looks fresh and a new one looks not
+    yet valid. Neither must prevent renewal.
+    """
     with new_site(service_ttl_s=10 * MINUTE) as site:
         site.create_service()
         issued_s = site.true_s()
@@ -154,7 +159,9 @@ def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
 
 
 def test_node_with_wrong_clock_stays_below_the_certificate_request_limit():
-    """A node that exceeds an older manager's limit would be refused its regular renewals too."""
+    """Managers of older releases limit certificate requests. A node that asked too often because of
+    its wrong clock would be refused its regular renewals too.
+    """
     issues = mock.patch.object(ServiceCertificates, "would_fit", return_value=True)
     with new_site() as site, issues as would_fit:
         site.create_service()
@@ -163,7 +170,7 @@ def test_node_with_wrong_clock_stays_below_the_certificate_request_limit():
         assert 1 < would_fit.call_count < PER_LIFE / 2
 
 
-def test_offline_agent_logs_overdue_and_expired_certificate_once_each():
+def test_offline_agent_logs_overdue_renewal_once_and_certificate_expiry_once():
     with new_site(service_ttl_s=MINUTE) as site:
         site.create_service()
         site.cluster.managers[0].stop()

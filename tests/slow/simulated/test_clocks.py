@@ -83,7 +83,7 @@ def three():
         ("m2", WEEKS_S, "1209600 s (336.0 hours) ahead of"),
     ],
 )
-def test_overlap_started_right_after_a_clock_jump_has_its_full_duration(
+def test_old_secret_version_gets_its_full_grace_period_right_after_a_clock_jump(
     three, wrong, ahead_s, says
 ):
     assert three.find_duty_holder() == "m1"
@@ -106,7 +106,7 @@ def test_overlap_started_right_after_a_clock_jump_has_its_full_duration(
     assert three.list_clock_problems() == []
 
 
-def test_overlap_survives_a_clock_jump_while_another_manager_is_down(three):
+def test_old_secrets_grace_period_survives_a_clock_jump_while_a_manager_is_down(three):
     three.rotate("1h")
     three.managers["m3"].stop()
     three.set_clock("m1", WEEKS_S)
@@ -116,7 +116,7 @@ def test_overlap_survives_a_clock_jump_while_another_manager_is_down(three):
 
 
 @pytest.mark.parametrize("wrong", ["m1", "m2"])  # either may win the duties
-def test_overlap_survives_a_cluster_restart_with_one_wrong_clock(three, wrong):
+def test_old_secrets_grace_period_survives_a_cluster_restart_with_one_wrong_clock(three, wrong):
     three.rotate("1h")
     for manager in three.managers.values():
         manager.stop()
@@ -133,7 +133,7 @@ def test_overlap_survives_a_cluster_restart_with_one_wrong_clock(three, wrong):
     assert three.has_previous() is True
 
 
-def test_without_an_agreeing_majority_each_manager_serves_by_its_own_clock(three):
+def test_each_manager_uses_its_own_clock_if_no_majority_agrees_on_the_time(three):
     three.set_clock("m2", HOUR_S)
     three.set_clock("m3", 2 * HOUR_S)
     three.wait(clocks.COMPARE_S + 2)
@@ -162,7 +162,7 @@ def test_request_in_the_instant_after_all_clocks_jumped_gets_the_new_time(three)
     assert three.has_previous()
 
 
-def test_time_of_older_managers_is_taken_from_their_date_header(three, monkeypatch):
+def test_time_of_managers_on_older_releases_is_read_from_their_http_date_header(three, monkeypatch):
     monkeypatch.setattr(time_requests, "add_time", lambda send, _machine: send)
     monkeypatch.setattr(clocks, "REMEMBER_S", 0)
     three.set_clock("m1", WEEKS_S)
@@ -175,7 +175,9 @@ def test_time_of_older_managers_is_taken_from_their_date_header(three, monkeypat
     "T-214", without="cluster/manager/timekeeping/time_requests.py::require_identity"
 )
 def test_manager_cannot_vote_twice_on_the_cluster_time(three, monkeypatch):
-    """Manager m2 has a wrong clock, and also receives the connections that are meant for m3."""
+    """A manager with a wrong clock must not form a majority by also responding at another manager's
+    address.
+    """
     ports = {three.managers["m3"].join_port: three.managers["m2"].join_port}
     connect = asyncio.open_connection
     monkeypatch.setattr(
@@ -204,7 +206,7 @@ def test_status_warns_of_an_expiring_root_ca_until_ca_rotate(monkeypatch):
             assert "root authority" not in admin.run_ok("status")
 
 
-def test_schedule_and_revocation_resume_after_clock_jumps_ahead_and_back(site):
+def test_scheduled_rotation_and_revocation_resume_after_the_clock_jumps_ahead_and_back(site):
     site.admin.run_ok("secret update db --overlap 3m")
     site.skip(2 * PERIOD_S)
     second = site.node.read("web", "db")
@@ -217,7 +219,7 @@ def test_schedule_and_revocation_resume_after_clock_jumps_ahead_and_back(site):
     assert site.logs_in()
 
 
-def test_overlap_survives_a_clock_jump_back_and_ahead(site):
+def test_old_secrets_grace_period_survives_a_clock_jump_back_and_ahead(site):
     site.admin.run_ok("secret rotate db --generate --overlap 1h --detach")
     site.wait(10)
     site.skip(-2 * HOUR_S)

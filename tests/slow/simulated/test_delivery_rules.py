@@ -1,8 +1,8 @@
-"""Every delivery rule is enforced in sessions, issue requests, certificates and placement.
+"""Each rule that withholds secrets from a node is enforced on every path to that node.
 
-A node has the task of `web`, and then a rule begins to apply. Placement is stalled meanwhile, so
-that the other paths must refuse by themselves. The node is scripted, because a real agent requests
-only its assignments.
+The paths are agent sessions, requests for secrets or certificates, and task placement. A node runs
+the service `web` when a rule starts to apply. Placement is paused, so that each other path must
+refuse on its own. The agent is fake, because a real one requests only what is assigned to it.
 """
 
 import asyncio
@@ -170,9 +170,10 @@ class ScriptedNode:
 
 
 class Conditions:
-    """Each method puts the cluster into one condition of `TABLE`.
+    """Each method sets up one situation from `TABLE` that affects what a node may receive.
 
-    The simulated cluster cannot be restored, so some methods write a restore's records directly.
+    The simulated cluster cannot restore a backup, so some methods write the resulting records
+    directly.
     """
 
     def __init__(self, cluster, node):
@@ -228,7 +229,7 @@ class Conditions:
 
 @contextlib.contextmanager
 def stall_placement(store):
-    """Stop task placement by assigning the background duties to a nonexistent manager."""
+    """Stop task placement by assigning the background jobs to a nonexistent manager."""
     key = DUTY.encode()
     store.duties[key] = Entry(key, b"stalled", 0, 0)
     yield
@@ -295,12 +296,16 @@ def observe_delivery(case, seed, form="plain"):
 
 @pytest.mark.parametrize("case", TABLE)
 @pytest.mark.parametrize("form", FORMS)
-def test_delivery_rules_are_enforced_on_every_delivery_path(case, form, seed):
+def test_rules_that_withhold_secrets_from_a_node_are_enforced_on_every_delivery_path(
+    case, form, seed
+):
     assert observe_delivery(case, seed, form) == TABLE[case]
 
 
 @pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
-def test_removing_any_delivery_rule_changes_the_expected_outcomes(rule, seed, monkeypatch):
+def test_removing_any_secret_delivery_rule_is_detected_by_the_table_of_test_cases(
+    rule, seed, monkeypatch
+):
     monkeypatch.setattr(delivery, "RULES", [other for other in delivery.RULES if other is not rule])
     case, cells = CELLS_OF_RULES[type(rule).__name__]
     changed = observe_delivery(case, seed)._asdict().items() - TABLE[case]._asdict().items()

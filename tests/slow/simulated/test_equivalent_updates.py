@@ -22,7 +22,9 @@ SAME = (
 )
 
 
-def test_update_of_only_spelling_or_order_keeps_the_rollback_target(cluster, admin):
+def test_service_update_that_only_respells_or_reorders_flags_keeps_the_rollback_target(
+    cluster, admin
+):
     for name in (
         "secret create new",
         "secret create key",

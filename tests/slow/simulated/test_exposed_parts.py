@@ -21,7 +21,7 @@ def cluster():
 
 @pytest.fixture
 def admin(cluster):
-    """Return an admin who has evicted the node with the URL and then rotated the URL's password."""
+    """Return an admin who evicted a node with an imported URL, and rotated the URL's password."""
     admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
     (admin.home / ".env").write_text("PASSWORD=first\nURL=redis://shop:${PASSWORD}@db:6390\n")
     admin.run_ok("secret import .env --service shop --templates")
@@ -47,7 +47,7 @@ def describe_url_file(admin):
     return {key: file[key] for key in ("mode", "on_lease_loss", "lease_s")}
 
 
-def test_evict_and_status_warn_against_random_values_for_exposed_url_parts(admin):
+def test_evict_and_status_warn_against_replacing_leaked_url_parts_with_random_values(admin):
     rows = admin.shell.json("node", "evict", "n1", "--rotate")["secrets"]
     details = [row["detail"] for row in rows if row["outcome"] == "must be rotated"]
     lines = [line for line in admin.run_ok("status").splitlines() if "must be rotated" in line]
@@ -56,7 +56,9 @@ def test_evict_and_status_warn_against_random_values_for_exposed_url_parts(admin
         assert "check it for credentials, and never generate it" in advice
 
 
-def test_inlining_harmless_url_parts_ends_the_exposure_warning(cluster, admin):
+def test_moving_harmless_url_parts_into_the_template_clears_the_leaked_secret_warning(
+    cluster, admin
+):
     _, show, create, update, remove = list_fixes(admin)
     before, template = describe_url_file(admin), admin.run_ok(show)
     for target, text in PARTS.items():

@@ -69,11 +69,15 @@ async def lose_minority(cluster: Cluster, fault: str = "cut_off") -> None:
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["cut_off", "isolated"])
-def test_nodes_fail_over_from_minority_managers_without_losing_leased_files(seed, size, fault):
+def test_nodes_leave_managers_in_a_minority_partition_before_their_file_leases_expire(
+    seed, size, fault
+):
     simulate(lambda cluster: lose_minority(cluster, fault), seed, size)
 
 
-def test_minority_manager_disconnects_older_agents_so_that_they_fail_over(seed, monkeypatch):
+def test_manager_without_quorum_disconnects_agents_of_older_releases_so_they_fail_over(
+    seed, monkeypatch
+):
     announced = SimpleNamespace(**vars(connections.wire) | {"MAJORITY": "unknown"})
     monkeypatch.setattr(connections, "wire", announced)
     simulate(lose_minority, seed)
@@ -178,12 +182,12 @@ def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
     simulate(story, seed)
 
 
-def test_leased_file_stays_while_managers_restart_in_turn(seed: int) -> None:
+def test_secret_file_with_a_lease_is_not_wiped_during_a_rolling_restart_of_managers(seed: int):
     simulate(restart_each_manager, seed)
 
 
 @pytest.mark.parametrize("returns", [True, False])
-def test_global_service_waits_for_the_nodes_of_a_lost_manager(seed, returns):
+def test_rollout_to_all_nodes_waits_for_nodes_whose_manager_became_unreachable(seed, returns):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="card", body=SecretBytes(b"one")))
         own = await cluster.find_manager_of("n1")

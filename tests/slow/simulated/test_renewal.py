@@ -40,7 +40,9 @@ async def _read_until_closed(address: str, credential: Credential) -> list[wire.
 
 
 def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: SimulatedCluster) -> None:
-    """A session that uses the old certificate also stays open until that certificate expires."""
+    """Also checks that a session opened with the old certificate stays open until that certificate
+    expires.
+    """
     (agent,) = cluster.agents
     first = Credential.load_from_node(agent.data_dir)
     not_after = x509.load_pem_x509_certificate(first.chain_pem).not_valid_after_utc

@@ -93,14 +93,14 @@ def test_fix_for_a_stalled_root_key_rotation_completes_it(cluster, managers, adm
     assert store.cluster.root_key_at != before
 
 
-def test_advice_for_a_stalled_ca_rotation_shows_the_awaited_node(cluster, admin):
+def test_advice_for_a_stalled_ca_rotation_shows_which_node_is_blocking_it(cluster, admin):
     cluster.agents[0].stop()
     admin.run_ok("ca rotate control --detach")
     assert "n1" in Advice(admin.shell, Code.AUTHORITY_BEING_REPLACED).look()
 
 
 @pytest.mark.long
-def test_fix_for_an_expiring_root_ca_gives_the_node_a_new_root(monkeypatch, request):
+def test_suggested_fix_for_an_expiring_root_ca_gives_the_node_a_new_root_ca(monkeypatch, request):
     with monkeypatch.context() as shortened:
         shortened.setattr(ca, "ROOT_LIFE", timedelta(days=100))
         cluster, admin = map(request.getfixturevalue, ("cluster", "admin"))
@@ -166,7 +166,9 @@ def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, adm
     assert_delivers(cluster, admin)
 
 
-def test_status_suggests_signing_an_image_and_reports_when_the_signer_leaves(cluster, admin):
+def test_status_suggests_signing_an_image_and_reports_when_its_signer_leaves_the_team(
+    cluster, admin
+):
     bob, image = enrol(cluster, admin, "bob", "member"), make_digest("shop")
     bob.shell.env["DOCKER_HOST"] = f"unix://{bob.home}/no-engine"
     SshSigner(bob.home / "key")

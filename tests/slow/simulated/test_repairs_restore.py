@@ -41,7 +41,9 @@ def restore(site, *lost_commands):
 
 
 def revert_rotation(site):
-    """Rotate, stop the node, and revert the manager to a snapshot from before that."""
+    """Rotate a secret, stop the node, and revert the manager to a snapshot from before the
+    rotation.
+    """
     snapshot = Snapshot(site.cluster)
     site.wait(10)
     site.admin.run_ok(ROTATE)
@@ -86,7 +88,7 @@ def test_advice_to_admit_a_node_disappears_once_it_is_admitted(site):
 
 
 @pytest.mark.long
-def test_fix_for_paused_rotations_resumes_the_schedule_without_nodes(site):
+def test_suggested_fix_resumes_rotations_paused_by_a_restore_even_if_no_node_is_online(site):
     site.admin.run_ok("service rm web")
     site.node.stop()
     restore(site)
@@ -139,7 +141,7 @@ def test_fix_replaces_a_password_that_was_revoked_after_the_backup(site):
     assert site.logs_in()
 
 
-def test_fix_for_a_reused_version_number_unblocks_the_node(site):
+def test_suggested_fix_unblocks_a_node_after_a_secret_version_number_was_reused(site):
     revert_rotation(site)
     site.admin.run_ok("secret rotate db --detach", b"other bytes")
     site.node.start()
@@ -174,7 +176,7 @@ def test_signing_policy_stays_in_force_when_confirmed_after_a_restore(site):
 
 
 @pytest.mark.long
-def test_fix_for_a_node_ahead_of_a_reverted_store_restores_delivery(site):
+def test_suggested_fix_restores_delivery_to_a_node_with_newer_data_than_the_store(site):
     revert_rotation(site)
     site.node.start()
     Advice(site.admin.shell, Code.NODE_AHEAD_OF_STORE).follow()

@@ -1,4 +1,6 @@
-"""The fixes that `status` suggests for secrets work, also in the system that a hook updates."""
+"""The fixes that `status` suggests for secrets work, including in the external system whose
+password a rotation hook changes.
+"""
 
 import re
 
@@ -14,7 +16,9 @@ __all__ = ["site"]  # a fixture
 
 
 def assert_replaced(site):
-    """Assert that the node has a new password, and that the third party accepts no other."""
+    """Assert that the node has a new password, and that the fake external system accepts only that
+    one.
+    """
     site.wait(10)
     assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
 
@@ -25,7 +29,7 @@ def expose_secret(site, secret):
     site.admin.run_ok("node evict n2 --rotate --detach")
 
 
-def test_fix_for_an_exposed_password_revokes_it_despite_an_overlap(site):
+def test_suggested_fix_revokes_a_leaked_password_without_waiting_for_its_grace_period(site):
     site.admin.run_ok("secret update db --overlap 1h")
     site.party.refuses.add(HookAction.PREPARE)  # so that the eviction's own rotation fails
     expose_secret(site, "db")
@@ -35,7 +39,7 @@ def test_fix_for_an_exposed_password_revokes_it_despite_an_overlap(site):
     assert_replaced(site)
 
 
-def test_fix_for_an_exposed_secret_without_hook_stores_a_supplied_value(site):
+def test_suggested_fix_for_a_leaked_secret_without_rotation_hook_stores_the_users_value(site):
     site.admin.run_ok("secret create key", b"stolen")
     site.admin.run_ok("service update web --secret-add key")
     expose_secret(site, "key")
@@ -44,20 +48,20 @@ def test_fix_for_an_exposed_secret_without_hook_stores_a_supplied_value(site):
     assert site.node.read("web", "key") == b"reissued"
 
 
-def test_expiring_password_is_replaced_through_its_hook(site):
+def test_expiring_password_is_replaced_through_its_rotation_hook(site):
     site.admin.run_ok("secret update db --expires 1h")
     Advice(site.admin.shell, Code.VERSION_EXPIRING).follow(b"typed")
     assert_replaced(site)
 
 
-def test_fix_for_an_expired_secret_without_hook_stores_a_supplied_value(site):
+def test_suggested_fix_for_expired_secret_without_rotation_hook_stores_the_users_value(site):
     site.admin.run_ok("secret create key --expires 5s", b"old")
     site.admin.run_ok("service update web --secret-add key")
     Advice(site.admin.shell, Code.VERSION_EXPIRED).follow(b"reissued")
     assert site.node.read("web", "key") == b"reissued"
 
 
-def test_advice_for_an_expiring_pinned_version_shows_the_pinning_service(site):
+def test_advice_for_an_expiring_secret_version_shows_which_service_is_pinned_to_it(site):
     site.admin.run_ok("secret create key --expires 1h", b"old")
     site.admin.run_ok("service create shop --secret source=key,version=1")
     site.admin.run_ok("secret rotate key", b"new")
@@ -66,7 +70,7 @@ def test_advice_for_an_expiring_pinned_version_shows_the_pinning_service(site):
     assert "shop" in advice.look()
 
 
-def test_suggested_verification_finds_a_damaged_secret_name_record(site):
+def test_suggested_verify_command_finds_the_damaged_record_of_a_secrets_name(site):
     site.admin.run_ok("secret update db --expires 1h")
     keyring = site.cluster.members.managers["m1"].serving().store.keyring
     key = keyring.engine_key(Kind.NAME.value, name_id(Kind.SECRET, "db"))
@@ -132,14 +136,14 @@ def test_fix_forces_a_revocation_that_waits_for_an_offline_node(site):
     assert_replaced(site)
 
 
-def test_fix_for_a_revoked_primary_version_delivers_a_valid_password(site):
+def test_suggested_fix_delivers_a_valid_password_if_the_current_one_was_revoked(site):
     site.admin.run_ok("secret rotate db --generate")
     site.admin.run_ok("secret rollback db")
     Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()
     assert_replaced(site)
 
 
-def test_advice_for_a_pinned_revoked_version_shows_the_pin(site):
+def test_advice_for_a_revoked_secret_version_shows_that_a_service_is_pinned_to_it(site):
     site.admin.run_ok("service create shop --secret source=db,version=1 --constraint node.name==n1")
     site.admin.run_ok("secret label db team=database")
     site.admin.run_ok("team create shop --grant team=shop:control")
@@ -152,7 +156,7 @@ def test_advice_for_a_pinned_revoked_version_shows_the_pin(site):
     assert site.node.read("shop", "db") in site.party.accepted
 
 
-def test_advice_shows_extra_passwords_that_the_hook_reported(site):
+def test_advice_identifies_other_valid_passwords_that_a_rotation_hook_reported(site):
     site.party.result = HookResult(other_passwords=("5e884898",))
     site.admin.run_ok("secret rotate db --generate")
     assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()

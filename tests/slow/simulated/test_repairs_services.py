@@ -63,14 +63,16 @@ def attach_wrong_secret(admin, name):
 
 
 @pytest.mark.parametrize(("times", "on_failure"), [(1, "pause"), (2, "pause"), (1, "continue")])
-def test_bad_rotation_is_undone_and_the_health_check_stays(web, admin, times, on_failure):
+def test_suggested_fix_undoes_a_breaking_rotation_and_keeps_the_health_check(
+    web, admin, times, on_failure
+):
     for _ in range(times):
         admin.run_failing(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
 
 
-def test_bad_rotation_is_undone_although_an_update_followed(web, admin):
+def test_suggested_fix_undoes_a_breaking_rotation_despite_a_later_service_update(web, admin):
     admin.run_failing(6, "secret rotate db", b"wrong")
     admin.run_ok("service update web --label-add tier=front --detach")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
@@ -78,7 +80,9 @@ def test_bad_rotation_is_undone_although_an_update_followed(web, admin):
 
 
 @pytest.mark.parametrize("times", [1, 2])
-def test_bad_update_is_undone_and_an_earlier_rotation_stays(web, admin, times):
+def test_suggested_fix_undoes_a_breaking_service_update_and_keeps_an_earlier_rotation(
+    web, admin, times
+):
     web.accepted.add(b"two")
     admin.run_ok("secret rotate db", b"two")
     web.accepted.remove(b"one")
@@ -88,7 +92,7 @@ def test_bad_update_is_undone_and_an_earlier_rotation_stays(web, admin, times):
     assert_repaired(web, admin)
 
 
-def test_bad_update_that_did_not_pause_is_undone(web, admin):
+def test_suggested_fix_undoes_a_breaking_service_update_whose_rollout_did_not_pause(web, admin):
     admin.run_ok("service update web --update-failure-action continue")
     attach_wrong_secret(admin, "other")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
@@ -173,7 +177,9 @@ def test_fix_for_a_program_crashing_on_a_new_value_restores_the_old_value(cluste
 @pytest.mark.parametrize(
     "flags", ["--constraint node.name==n7", "--constraint node.labels.disk==ssd", "--replicas 5"]
 )
-def test_fix_for_an_unplaceable_service_gets_it_placed(cluster, admin, flags):
+def test_suggested_fix_gets_a_service_with_no_eligible_node_assigned_to_a_node(
+    cluster, admin, flags
+):
     admin.run_ok(f"service create shop --secret db --detach {flags}")
     advice = Advice(admin.shell, Code.SERVICE_LACKS_TASKS)
     advice.follow(NODE="n1")

@@ -1,4 +1,6 @@
-"""A node returns after its task has moved; it retains the files if a program still uses them."""
+"""A node reconnects after its service was moved to another node. It keeps the service's secret
+files if a local program still uses them.
+"""
 
 import asyncio
 
@@ -97,7 +99,7 @@ def test_task_moves_back_to_a_returning_node_whose_program_still_runs(seed):
 
 
 @pytest.mark.parametrize("uses", [(Use.IDLE, Use.UNKNOWN), (Use.RUNNING, Use.RUNNING)])
-def test_returning_node_loses_its_files_if_idle_or_replacement_is_running(seed, uses):
+def test_returning_node_loses_secret_files_if_unused_or_the_service_runs_elsewhere(seed, uses):
     async def story(cluster):
         web = await Web(cluster).create()
         await web.fail_over(*uses)
@@ -107,7 +109,7 @@ def test_returning_node_loses_its_files_if_idle_or_replacement_is_running(seed, 
     simulate(story, seed)
 
 
-def test_retained_files_survive_restarts_until_the_task_moves_back(seed):
+def test_returning_node_keeps_secret_files_across_restarts_until_its_task_moves_back(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.rotate(b"two")
@@ -130,7 +132,7 @@ def test_retained_files_survive_restarts_until_the_task_moves_back(seed):
     simulate(story, seed)
 
 
-def test_constraint_suggested_by_status_moves_the_task_back(seed):
+def test_constraint_suggested_by_status_moves_a_task_back_to_its_original_node(seed):
     async def story(cluster):
         web = await Web(cluster).create()
         await web.fail_over(Use.UNKNOWN, Use.IDLE)
@@ -144,7 +146,7 @@ def test_constraint_suggested_by_status_moves_the_task_back(seed):
     simulate(story, seed)
 
 
-def test_retained_files_obey_a_secret_removal_and_a_new_lease(seed):
+def test_secret_removal_and_lease_changes_apply_to_files_kept_by_a_returning_node(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.update([ReferenceDraft(source="db", on_lease_loss="wipe", lease_s=30.0)])
@@ -165,7 +167,7 @@ def test_retained_files_obey_a_secret_removal_and_a_new_lease(seed):
     simulate(story, seed)
 
 
-def test_retained_files_count_as_exposure_and_are_wiped_on_eviction(seed):
+def test_evicting_a_returning_node_wipes_the_secrets_it_kept_and_flags_them_as_leaked(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         assert (await web.send(exposure.show_node_exposure(web.home)))["held"] == 2
@@ -178,7 +180,7 @@ def test_retained_files_count_as_exposure_and_are_wiped_on_eviction(seed):
     simulate(story, seed)
 
 
-def test_excluding_a_node_permanently_deletes_its_retained_files(seed):
+def test_files_kept_by_a_returning_node_are_deleted_for_good_once_the_node_is_excluded(seed):
     async def drain(web, is_on):
         change = nodes.NodeChange(availability="drain" if is_on else "active")
         await web.send(nodes.update_node(web.home, body=change))
@@ -224,7 +226,7 @@ def test_excluding_a_node_permanently_deletes_its_retained_files(seed):
     simulate(story, seed)
 
 
-def test_removing_a_service_deletes_its_retained_files(seed):
+def test_removing_a_service_deletes_the_files_that_a_returning_node_kept(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.send(services.remove_service("web"))

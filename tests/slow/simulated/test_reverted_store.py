@@ -1,4 +1,6 @@
-"""Managers detect a store that was reverted to a snapshot, and tolerate nodes that fake one."""
+"""Managers detect that their store was reverted to a snapshot, and tolerate nodes that falsely
+report a revert.
+"""
 
 import asyncio
 import contextlib
@@ -50,7 +52,9 @@ def pass_time(site, seconds):
 
 
 def lose_changes(site):
-    """Revert the store while n1 is offline with newer files, then write past n1's revision."""
+    """Revert the store to a snapshot while node n1 is offline with newer files. Then write until
+    the store's revision exceeds the last one that n1 saw.
+    """
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -86,7 +90,7 @@ def claim_false_revision(site, agent):
 
 
 @pytest.mark.threat("T-26")
-def test_revert_is_detected_with_one_manager_isolated_and_spares_other_nodes():
+def test_store_revert_is_detected_despite_an_isolated_manager():
     with new_site(managers=3, agents=2) as site:
         site.type("secret create own -", b"one")
         site.type("service create shop --secret own --constraint node.name==n2")
@@ -118,7 +122,7 @@ def test_node_loses_its_newer_files_if_revert_detection_is_disabled(monkeypatch)
     assert files_after_a_revert() == (b"old", None)
 
 
-def test_client_ahead_of_a_reverted_store_is_advised_to_run_context_use(site):
+def test_client_that_saw_data_lost_in_a_revert_is_told_to_run_the_context_use_command(site):
     site.node.stop()
     snapshot = Snapshot(site.cluster)
     for number in range(30):
@@ -128,7 +132,7 @@ def test_client_ahead_of_a_reverted_store_is_advised_to_run_context_use(site):
     assert site.type("secret ls -q").split() == ["db"]
 
 
-def test_rotation_before_node_admission_does_not_replace_a_lost_version(site):
+def test_secret_lost_in_a_revert_still_needs_rotation_if_rotated_before_node_readmission(site):
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
@@ -140,7 +144,7 @@ def test_rotation_before_node_admission_does_not_replace_a_lost_version(site):
     site.store_lost_secrets()
 
 
-def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
+def test_reused_version_number_is_detected_despite_an_unacknowledged_delivery_record(site):
     lose_changes(site)
     site.type("secret rotate db - --detach", b"other bytes")
     # As the dead session does that a snapshot with memory brings back.
@@ -154,7 +158,9 @@ def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
     site.store_lost_secrets()
 
 
-def test_revert_is_detected_when_held_versions_span_several_messages(site, monkeypatch):
+def test_revert_is_detected_when_a_node_reports_its_secret_versions_in_several_messages(
+    site, monkeypatch
+):
     lose_changes(site)
     monkeypatch.setattr(
         "strongroom.agent.session.session.split_held",
@@ -169,7 +175,9 @@ def test_revert_is_detected_when_held_versions_span_several_messages(site, monke
 
 
 @pytest.mark.parametrize("has_renewed", [False, True])
-def test_node_returning_late_after_a_revert_needs_its_own_admission(two_nodes, has_renewed):
+def test_node_that_reconnects_late_after_a_store_revert_must_be_readmitted_separately(
+    two_nodes, has_renewed
+):
     site, other = two_nodes, two_nodes.cluster.agents[1]
     snapshot = Snapshot(site.cluster)
     site.change()
@@ -192,7 +200,7 @@ def test_node_returning_late_after_a_revert_needs_its_own_admission(two_nodes, h
     site.store_lost_secrets()
 
 
-def test_recovered_value_does_not_overwrite_a_newer_value_on_a_late_node(two_nodes):
+def test_value_stored_again_after_a_revert_does_not_overwrite_a_nodes_newer_value(two_nodes):
     site, late = two_nodes, two_nodes.cluster.agents[1]
     site.type("service create shop --secret db --constraint node.name==n2")
     snapshot = Snapshot(site.cluster)
@@ -219,7 +227,7 @@ def test_recovered_value_does_not_overwrite_a_newer_value_on_a_late_node(two_nod
     assert site.node.read("web", "db") == b"newest"
 
 
-def test_lost_value_of_an_exposed_secret_is_not_offered_for_storing_again(two_nodes):
+def test_operator_is_not_advised_to_store_a_leaked_value_again_after_a_revert(two_nodes):
     site = two_nodes
     site.type("service create shop --secret db --constraint node.name==n2")
     site.cluster.agents[1].stop()
@@ -244,7 +252,7 @@ def test_second_revert_to_a_later_snapshot_is_detected_too(site):
         site.type("secret rm key --drop-rollback")
 
 
-def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothing(site):
+def test_second_revert_to_the_same_snapshot_loses_nothing_once_the_node_is_trusted_again(site):
     snapshot = lose_changes(site)
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
@@ -260,7 +268,7 @@ def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothin
     assert site.lost().keys() == {"db", "key"}
 
 
-def test_trust_token_admits_a_node_that_is_ahead_of_the_store(site):
+def test_token_from_node_trust_command_readmits_a_node_with_newer_data_than_the_store(site):
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
@@ -269,7 +277,7 @@ def test_trust_token_admits_a_node_that_is_ahead_of_the_store(site):
     site.store_lost_secrets()
 
 
-def test_renewing_a_certificate_issued_after_the_snapshot_reveals_the_revert(site):
+def test_revert_is_detected_when_a_node_renews_a_certificate_newer_than_the_snapshot(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -297,7 +305,7 @@ def test_revert_is_detected_although_the_clock_went_back_too(site):
     site.store_lost_secrets()
 
 
-def test_rebooted_node_with_a_later_revision_gets_no_old_value(site):
+def test_rebooted_node_gets_no_outdated_secret_from_a_reverted_store(site):
     snapshot = Snapshot(site.cluster)
     for _ in range(10):
         site.type("secret rotate db -", b"lost")
@@ -328,7 +336,7 @@ def follows_the_schedule(site):
 
 
 @pytest.mark.threat("T-26")
-def test_node_faking_a_revert_is_suspended_without_affecting_other_nodes(two_nodes):
+def test_node_falsely_reporting_a_store_revert_is_suspended_without_affecting_others(two_nodes):
     site, liar = two_nodes, two_nodes.cluster.agents[1]
     share_a_scheduled_secret(site)
     site.type(
@@ -359,7 +367,9 @@ def test_node_faking_a_revert_is_suspended_without_affecting_other_nodes(two_nod
 @pytest.mark.control(
     "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_report"
 )
-def test_node_faking_a_revert_would_block_rotations_if_managers_waited_for_it(monkeypatch):
+def test_false_report_of_a_revert_would_block_rotations_if_managers_waited_for_that_node(
+    monkeypatch,
+):
     def others_go_on():
         with new_site(agents=2) as site:
             share_a_scheduled_secret(site)
@@ -383,7 +393,7 @@ def test_node_can_be_admitted_again_after_renewing_its_certificate(site):
     assert site.files()[0] == b"new"
 
 
-def test_node_faking_a_revert_does_not_block_a_ca_rotation(two_nodes):
+def test_node_falsely_reporting_a_store_revert_does_not_block_a_ca_rotation(two_nodes):
     claim_false_revision(two_nodes, two_nodes.cluster.agents[1])
     two_nodes.cluster.agents[1].stop()
     two_nodes.type("ca rotate workload --detach")
@@ -417,7 +427,7 @@ def test_lagging_and_restarted_managers_are_not_mistaken_for_a_revert():
         assert "node.ahead_of_store" not in {event.name for event in members.events}
 
 
-def test_using_a_replaced_certificate_does_not_suspend_its_node(site):
+def test_attempt_to_use_a_nodes_superseded_certificate_does_not_suspend_the_node(site):
     stolen = site.node.base / "stolen"
     site.node.stop()
     shutil.copytree(site.node.data_dir, stolen)

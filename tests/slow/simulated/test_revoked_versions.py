@@ -1,4 +1,6 @@
-"""Messages never suggest a version that a hook has revoked, and help after a rollback to one."""
+"""CLI messages never suggest rolling back to a revoked password, and explain how to recover from
+such a rollback.
+"""
 
 import re
 import shlex
@@ -15,7 +17,9 @@ def find_commands(text):
 
 
 @pytest.mark.parametrize("has_hook", [True, False])
-def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has_hook):
+def test_after_rollback_to_a_revoked_version_its_output_and_status_suggest_the_same_fix(
+    site, has_hook
+):
     site.admin.run_ok("secret rotate db --generate")
     if not has_hook:
         site.admin.run_ok("secret update db --no-rotate-every --no-hook")
@@ -33,7 +37,7 @@ def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has
     assert "primary_revoked" not in site.findings()
 
 
-def test_refusal_of_a_destroyed_version_does_not_offer_a_revoked_one(site):
+def test_error_for_a_destroyed_secret_version_does_not_suggest_a_revoked_version(site):
     for _ in range(2):
         site.admin.run_ok("secret rotate db --generate")
     site.admin.run_failing(1, "secret rollback db --to 1")
@@ -41,7 +45,7 @@ def test_refusal_of_a_destroyed_version_does_not_offer_a_revoked_one(site):
     assert "roll back" not in site.admin.message
 
 
-def test_warning_for_a_read_once_secret_suggests_no_rollback_to_a_revoked_key(site):
+def test_warning_after_rotating_a_data_key_suggests_no_rollback_to_a_revoked_version(site):
     site.admin.run_ok("secret label db read-once=key")
     site.admin.run_ok("secret rotate db --generate")
     assert "stored data may depend" in site.admin.message

@@ -1,4 +1,6 @@
-"""A secret rollback counts a node as updated only when the node's main file has changed."""
+"""A rollback counts a node as updated only once the secret's own file has the value, not just the
+extra file that holds the previous version.
+"""
 
 import asyncio
 
@@ -8,7 +10,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.simulation.cluster import simulate
 
 
-def test_rollback_does_not_count_a_node_with_the_value_only_in_its_previous_file(seed):
+def test_node_is_not_counted_as_rolled_back_until_its_main_secret_file_has_the_value(seed):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="key", body=SecretBytes(b"one")))
         references = [ReferenceDraft(source="key", previous=True)]

@@ -9,7 +9,7 @@ from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
 __all__ = ["site"]  # a fixture
 
 
-def test_hook_is_not_called_until_the_only_node_returns(site):
+def test_scheduled_rotation_does_not_call_its_hook_while_the_only_node_is_offline(site):
     site.node.stop()
     site.wait(30)
     site.skip(PERIOD_S)
@@ -22,7 +22,7 @@ def test_hook_is_not_called_until_the_only_node_returns(site):
 
 
 @pytest.mark.parametrize("is_node_late", [False, True])
-def test_reverted_manager_does_not_run_a_due_rotation_hook(site, is_node_late):
+def test_manager_reverted_to_a_snapshot_does_not_start_a_scheduled_rotation(site, is_node_late):
     snapshot = Snapshot(site.cluster)
     site.wait(10)
     site.admin.run_ok("secret rotate db --generate")
@@ -53,7 +53,7 @@ def test_failed_scheduled_rotation_is_retried_within_an_hour(site):
     assert not {"rotation_failed", "revocation_owed"} & site.findings().keys()
 
 
-def test_hook_test_command_prints_the_hooks_warning(site):
+def test_command_that_tests_a_rotation_hook_prints_the_hooks_warning(site):
     site.party.result = HookResult(warning="Redis would not start")
     done = site.admin.shell.run("hook", "test", "party")
     assert done.code == 0

@@ -53,7 +53,7 @@ def read_files(cluster):
     return {path.name: path.read_bytes() for path in paths if path.is_file()}
 
 
-def test_a_rotation_sends_one_value_and_a_failover_none(seed, received):
+def test_node_is_sent_one_secret_value_on_rotation_and_none_on_manager_failover(seed, received):
     async def story(cluster):
         await deliver(cluster, DB, API)
         received.clear()

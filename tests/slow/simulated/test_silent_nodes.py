@@ -20,7 +20,9 @@ def _list_nodes(cluster: SimulatedCluster, service: str) -> set[str]:
 
 
 def test_tasks_of_a_down_node_move_after_a_grace_period(cluster: SimulatedCluster) -> None:
-    """The node may come back, so nothing moves at first. A late return deletes its files."""
+    """A down node may soon return, so its tasks do not move at once. If it returns after they have
+    moved, its secret files are deleted.
+    """
     cluster.create_secret("moving", b"value")
     cluster.create_service("moves", 21_090, "moving")
     (before,) = [a for a in cluster.agents if a.running and a.read("moves", "moving")]

@@ -17,7 +17,9 @@ def read_files(cluster, service):
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_secret_rm_and_config_rm_flags_match_the_source_before_the_target(cluster, admin, kind):
+def test_secret_rm_and_config_rm_flags_prefer_a_source_name_to_a_target_file_name(
+    cluster, admin, kind
+):
     admin.run_ok(f"{kind} create key", b"old")
     admin.run_ok(f"{kind} create next", b"new")
     both = f"--{kind} source=key,target=before --{kind} source=next,target=/run/secrets/key"
@@ -33,14 +35,14 @@ def test_secret_rm_and_config_rm_flags_match_the_source_before_the_target(cluste
         assert read_files(cluster, "shop") == expected, names
 
 
-def test_target_must_be_a_file_directly_in_run_secrets(cluster, admin):
+def test_secret_target_path_must_be_directly_inside_the_run_secrets_directory(cluster, admin):
     for target in ("/etc/site.conf", "/run/secrets/", "/run/secrets/../x", "/run/secrets/a/b"):
         admin.run_failing(1, f"service update web --secret-add source=db,target={target}")
         assert "subpath" in admin.message
     assert read_files(cluster, "web") == {"db": b"one"}
 
 
-def test_swapping_a_secret_warns_about_lost_file_settings(cluster, admin):
+def test_replacing_a_services_secret_warns_if_its_file_options_are_dropped(cluster, admin):
     admin.run_ok("secret create next", b"two")
     admin.run_ok("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
     (before,) = admin.inspect("service", "web")["spec"]["references"]

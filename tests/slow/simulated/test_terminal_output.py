@@ -158,7 +158,7 @@ def test_terminal_output_fits_the_width_and_has_no_unformatted_value(shell: Shel
     assert [entry for entry in lines if len(entry[1]) > width or raw.search(entry[1])] == []
 
 
-def test_format_table_on_a_terminal_matches_piped_output(shell: Shell) -> None:
+def test_explicit_table_format_prints_the_same_on_a_terminal_as_in_a_pipe(shell: Shell) -> None:
     # These write to the audit log, and report that write or its id.
     for command in READS.keys() - {"audit verify", "node evict"}:
         piped = shell.ok(*shell.words(command))

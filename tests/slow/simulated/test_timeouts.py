@@ -123,7 +123,7 @@ def test_rotation_progress_comes_from_another_manager_if_the_first_freezes(prepa
     assert "is in step prepare" in done.stderr, done
 
 
-def test_rollouts_of_an_import_share_the_timeout(prepare):
+def test_one_timeout_covers_all_rollouts_started_by_a_secret_import(prepare):
     trial = prepare("import none unchecked")
     for value in ("old", "new"):
         (trial.shell.home / f"{value}.env").write_text("".join(f"{k}={value}\n" for k in "ABC"))

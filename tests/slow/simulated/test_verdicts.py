@@ -1,6 +1,7 @@
 """Exit codes, `status` and metrics report correctly whether a program works after a change.
 
-Each row combines a change, a fault and a health check. The gate runs a sample of the rows.
+Each test case combines a change, a fault and a health check. The pre-merge checks run a sample of
+the cases.
 """
 
 import json
@@ -64,7 +65,9 @@ def test_timeout_while_watching_a_restarted_program_only_warns(prepare, row):
 
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("change", ["hook", "urgent-hook"])
-def test_revocation_waits_for_a_stable_restart_unless_rotation_is_urgent(prepare, change):
+def test_old_password_is_revoked_only_after_a_stable_restart_unless_rotation_is_urgent(
+    prepare, change
+):
     trial = prepare(f"{change} none process")
     trial.run_ok(f"{CHANGES[change]} --detach")
     time.sleep(6)
@@ -88,7 +91,7 @@ def test_fix_suggested_after_a_crash_makes_the_program_run_again(prepare, change
 
 
 @pytest.mark.long
-def test_service_rollback_to_an_exposed_secret_is_not_suggested(prepare):
+def test_service_rollback_to_a_compromised_secret_is_not_suggested(prepare):
     trial = prepare("update crash unchecked")
     trial.cluster.add_agent()
     trial.run_ok("service create other --secret web-v --constraint node.name==n2")
@@ -99,7 +102,7 @@ def test_service_rollback_to_an_exposed_secret_is_not_suggested(prepare):
     assert "service rollback web" not in done.stderr + trial.run_ok("status --format json")
 
 
-def test_repeated_update_fails_until_the_program_runs_even_if_rollout_is_pruned(
+def test_repeating_a_service_update_keeps_failing_until_the_crashed_program_runs_again(
     prepare, monkeypatch
 ):
     monkeypatch.setattr(rollouts, "MAX_FINISHED_ROLLOUTS", 1)
@@ -122,7 +125,7 @@ def test_repeated_update_fails_until_the_program_runs_even_if_rollout_is_pruned(
     trial.run_ok(CHANGES["update"])
 
 
-def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
+def test_rollback_that_restarts_no_program_does_not_wait_for_a_health_check(prepare):
     trial = prepare("rotate none unchecked")
     trial.run_ok("service create idle --secret web-v --health-process --health-interval 8s")
     trial.run_ok("secret create other new")
@@ -133,7 +136,7 @@ def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
     assert took_s < 0.5
 
 
-def test_repeated_import_ignores_another_service_that_never_got_its_files(prepare):
+def test_repeated_import_is_not_failed_by_an_unrelated_service_that_lacks_its_files(prepare):
     trial = prepare("import none unchecked")
     trial.run_ok(CHANGES["import"])
     trial.cluster.add_agent().stop()
@@ -144,7 +147,7 @@ def test_repeated_import_ignores_another_service_that_never_got_its_files(prepar
     assert took_s < 1
 
 
-def test_import_without_a_service_waits_only_with_a_timeout(prepare):
+def test_import_without_service_flag_waits_for_programs_only_if_given_a_timeout(prepare):
     trial = prepare("import late-crash unchecked")
     line = "secret import new.env --prefix web- --rotate"
     assert [trial.run(line + flag).code for flag in (" --timeout 20s", "", " --timeout 20s")] == [
@@ -155,7 +158,7 @@ def test_import_without_a_service_waits_only_with_a_timeout(prepare):
 
 
 @pytest.mark.long
-def test_large_import_succeeds_although_its_early_rollouts_are_pruned(prepare):
+def test_large_import_succeeds_although_records_of_its_first_rollouts_are_deleted(prepare):
     trial = prepare("import none unchecked")
     trial.program.drain_s = 28
     for value in ("old", "new"):
@@ -168,7 +171,7 @@ def test_large_import_succeeds_although_its_early_rollouts_are_pruned(prepare):
 
 
 @pytest.mark.long
-def test_every_manager_reports_an_invalid_certificate_until_the_clock_is_set(prepare):
+def test_every_manager_reports_an_invalid_certificate_until_a_wrong_clock_is_corrected(prepare):
     trial = prepare("rotate certificate unchecked", managers=3)
 
     def count_reports():
@@ -217,7 +220,9 @@ def test_advice_to_relabel_a_node_does_not_remove_another_services_files(prepare
         ("rotate crash unchecked", []),  # other alerts cover it
     ],
 )
-def test_prometheus_alerts_on_problems_without_an_alert_of_their_own(prepare, row, codes):
+def test_catch_all_prometheus_alert_fires_for_problems_that_have_no_specific_alert(
+    prepare, row, codes
+):
     promtool = REPOSITORY / ".tools/prometheus/usr/bin/promtool"
     if not promtool.exists():
         pytest.skip("no Prometheus; run `make test-tools`")

@@ -10,7 +10,7 @@ from tests.harness.simulation.user import admin, cluster
 __all__ = ["admin", "cluster"]
 
 
-def test_team_update_removes_exact_entries_and_reports_unmatched_entries(admin):
+def test_team_update_removes_members_groups_and_grants_only_on_an_exact_match(admin):
     admin.run_ok("operator add alice --role member")
     entries = "--member alice:use --group 'Dev Ops:view' --grant env=shared:use"
     admin.run_ok(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
@@ -36,7 +36,7 @@ def test_team_update_removes_exact_entries_and_reports_unmatched_entries(admin):
     assert admin.inspect("team", "blue")["grants"] == {"a=b": "use"}
 
 
-def test_rollback_to_an_exposed_version_prints_a_warning(cluster, admin):
+def test_rollback_to_a_compromised_secret_version_prints_a_warning(cluster, admin):
     def at_terminal(*words):
         with capture_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
             assert main(list(words)) == 0

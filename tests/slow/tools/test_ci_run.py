@@ -43,7 +43,7 @@ def build_summary_recipe(words):
     return f"echo '===== {words} in 61.20s (0:01:01) ====='"
 
 
-def test_last_line_counts_the_tests_of_all_steps(run):
+def test_last_output_line_gives_the_total_number_of_tests_in_all_ci_steps(run):
     recipes = {
         "test-release": build_summary_recipe("70 passed, 3 deselected"),
         "e2e": build_summary_recipe("5 passed, 1 xfailed"),
@@ -51,7 +51,7 @@ def test_last_line_counts_the_tests_of_all_steps(run):
     assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")
 
 
-def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
+def test_failed_unit_test_is_reported_before_any_slow_suite_begins(run):
     code, last, begun = run(
         ".ci/run", {"test": build_summary_recipe("2 failed, 7 passed, 1 error") + "; false"}
     )
@@ -73,7 +73,7 @@ def test_first_failure_interrupts_the_parallel_ci_jobs(run, tmp_path):
     assert "test-package" not in begun
 
 
-def test_all_parts_run_also_after_one_has_failed(run):
+def test_remaining_test_suites_still_run_after_one_has_failed(run):
     recipes = {"part-static": "false", "part-release": build_summary_recipe("4 passed")}
     code, last, begun = run("tools/test_all.sh", recipes)
     assert code == 1
@@ -86,7 +86,7 @@ def commit(checkout):
     subprocess.run(["sh", "-ec", script], cwd=checkout, check=True)
 
 
-def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
+def test_second_run_repeats_only_the_test_suites_that_have_not_passed(run, tmp_path):
     commit(tmp_path)
     recipes = {"part-static": "false", "part-quick": build_summary_recipe("4 passed")}
     run("tools/test_all.sh static quick", recipes)
@@ -102,7 +102,7 @@ def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
 @pytest.mark.parametrize(
     "change", ["edit", "new file", "commit", "EVENTS=one", "MINUTES=1", "edit meanwhile"]
 )
-def test_passed_part_runs_again_if_the_source_or_its_settings_differ(run, tmp_path, change):
+def test_passed_test_suite_runs_again_if_the_source_or_its_settings_changed(run, tmp_path, change):
     commit(tmp_path)
     narrowing = f"env {change} " if "=" in change else ""
     recipes = {"part-static": "touch new"} if change == "edit meanwhile" else {}
@@ -117,11 +117,11 @@ def test_passed_part_runs_again_if_the_source_or_its_settings_differ(run, tmp_pa
     assert run("tools/test_all.sh", {})[2] == PARTS
 
 
-def test_naming_a_part_runs_only_that_part(run):
+def test_selecting_a_test_suite_by_name_runs_only_that_suite(run):
     assert run("tools/test_all.sh release", {}) == (0, "0 passed, 0 failed", ["part-release"])
 
 
-def test_unknown_part_is_refused_before_any_runs(run):
+def test_unknown_test_suite_name_is_refused_before_any_suite_runs(run):
     code, last, begun = run("tools/test_all.sh release older", {})
     assert code == 2
     assert begun == []

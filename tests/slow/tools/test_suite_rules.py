@@ -82,7 +82,9 @@ def test_xfail_is_not_treated_as_a_skip_in_ci(in_ci: tuple[int, str]) -> None:
     assert find_outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
 
 
-def test_last_line_names_what_skipped_tests_lack(local_run: tuple[int, str]) -> None:
+def test_last_output_line_lists_the_missing_prerequisites_of_skipped_tests(
+    local_run: tuple[int, str],
+):
     last = local_run[1].splitlines()[-1]
     assert last.startswith("3 skipped: tests of mounts and isolation need root's right to mount (")
     assert ("(run with sudo)" in last) == (os.geteuid() != 0)
@@ -103,18 +105,18 @@ def test_same_seed_gives_the_same_random_values(
     assert first == again != other
 
 
-def test_workers_use_the_seed_that_is_printed(root: Path, tmp_path: Path) -> None:
+def test_parallel_pytest_workers_use_the_printed_random_seed(root: Path, tmp_path: Path) -> None:
     (tmp_path / "test_seed.py").write_text("def test_it(seed):\n    print('used', seed)\n")
     _, output = run_pytest(root, tmp_path, PYTEST_ADDOPTS="-n 1")
     (printed,) = re.findall(r"^SEED=(\d+)", output, re.MULTILINE)
     assert f"used {printed}\n" in output
 
 
-def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
+def test_failed_test_prints_its_random_seed(in_ci: tuple[int, str]) -> None:
     assert "replay with SEED=7" in in_ci[1]
 
 
-def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
+def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp_path: Path):
     """Runs pytest with the options of `.ci/run` on sample tests that fail only the first time."""
     (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
     repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")

@@ -34,7 +34,9 @@ exec env -C "$@"
 
 
 def unpack_packages(root):
-    """Unpack the Debian root. This machine's own accounts and libraries stay visible through it."""
+    """Unpack the applications' Debian packages into `root`, without hiding the host's user accounts
+    and libraries.
+    """
     hidden = [f"--exclude=./etc/{name}" for name in ("passwd", "group", "ld.so.cache")]
     subprocess.run(
         ["tar", "-xf", PACKAGES, "-C", root, *hidden, "./usr", "./etc", "./var"], check=True
@@ -75,7 +77,9 @@ class Application:
             self.shell.ok("secret", "update", self.account.name, "--overlap", self.overlap)
 
     def configure(self):
-        """Write the settings, and return further flags of `service create`."""
+        """Write the application's configuration, and return the extra flags it needs for `service
+        create`.
+        """
         raise NotImplementedError
 
     def prepare(self):

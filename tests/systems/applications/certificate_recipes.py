@@ -1,7 +1,7 @@
-"""Follows the recipes of docs/how-to/certificates.md, and repeats their requests.
+"""Runs the mutual TLS examples of docs/how-to/certificates.md, and keeps sending their requests.
 
-Every file, command and expected output comes from the page. The machines have their own network,
-/srv and /etc/hosts, so nothing in a recipe has to be replaced.
+Every file, command and expected output comes from that page. The test machines have their own
+network, /srv and /etc/hosts, so the examples run unchanged.
 """
 
 import re
@@ -85,14 +85,16 @@ def _start_server(machine, command):
 
 
 def get_request(recipe):
-    """Return the manual's command that sends a recipe's request as the service red."""
+    """Return the manual's client command for a mutual TLS example, run as the service `red`."""
     commands = read_page_commands("certificates#" + recipe)
     (request,) = [command for command in commands if "--service red --job" in command]
     return request
 
 
 class Client:
-    """Repeats a recipe's request as a service, each time on a new connection."""
+    """Repeats the request of a mutual TLS example with a service's certificate, on a new connection
+    each time.
+    """
 
     def __init__(self, machine, recipe, service):
         self.name, self.service = f"{recipe} as {service}", service
@@ -113,7 +115,7 @@ class Client:
         return [self._classify(line) for line in lines]
 
     def take_results(self):
-        """Count the results since the last call."""
+        """Count the outcomes of the requests made since this method was last called."""
         results = self.read_results()[self._judged :]
         self._judged += len(results)
         return Counter(results)

@@ -122,7 +122,7 @@ def story():
                     sys.stderr.write(f"--- {machine.name}: {command}\n{process.text()[-4000:]}\n")
 
 
-def test_mutual_tls_admits_only_the_allowed_service_through_ca_rotations(story):
+def test_mutual_tls_accepts_only_the_allowed_service_during_ca_rotations(story):
     assert story.find_unexpected_results("start") == {}
     check_host_names_are_verified(story)
     check_serial_leads_to_node(story)

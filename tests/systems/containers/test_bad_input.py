@@ -54,7 +54,7 @@ def test_bootstrap_creates_no_cluster_while_a_manager_is_missing(
 
 
 def create_worker_token(lab: ContainerLab) -> bytes:
-    """Return a token that admits one node."""
+    """Return a join token that lets one node join the cluster."""
     done = lab.shell.look("strongroom", "token", "create", "--role", "worker")
     return done.stdout.strip().encode()
 
@@ -85,7 +85,7 @@ def test_node_with_a_used_join_token_suggests_rerunning_bootstrap(lab: Container
     lab.shell.run("strongroom", "node", "rm", "extra3")
 
 
-def test_volume_on_a_disk_gets_no_secret(lab: ContainerLab) -> None:
+def test_secret_is_not_delivered_to_a_disk_backed_volume(lab: ContainerLab) -> None:
     with start_node_with_disk_volume(lab) as volume:
         assert lab.shell.look(*SERVICE, "--timeout", "2s").code != 0
 

@@ -21,7 +21,7 @@ def reader() -> Iterator[None]:
     tutorial.follow_section("clean-up")
 
 
-def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() -> None:
+def test_demo_resumes_after_an_interruption_and_recovers_after_a_power_cut() -> None:
     ok("docker compose run -d --name interrupted demo", directory=LAB)
     m2 = tutorial.VOLUMES / "strongroom_lab-m2-data/_data"
     wait_until(lambda: any(m2.glob("*seal*")), "m2 has begun to join")
@@ -62,7 +62,7 @@ def test_lab_prints_working_advice_after_compose_restart_and_stop() -> None:
     wait_for_managers()
 
 
-def test_advice_of_a_locked_lab_unlocks_it_or_starts_over() -> None:
+def test_commands_suggested_by_a_locked_lab_unlock_or_recreate_it() -> None:
     tutorial.start_without_demo()
     save, _ = tutorial.read_advice()
     restart = "docker compose down; docker compose up -d"

@@ -61,7 +61,9 @@ def fetch_spec(cluster, service):
 
 
 def test_deployer_can_update_scale_roll_back_and_remove_a_service(cluster, deployer):
-    """Without --detach, the files are in place when the command ends."""
+    """Without --detach, each `docker service` command returns only once the nodes have the secret
+    files.
+    """
     cluster.create_service("web", 24_401, "old", labels=RED, constraints=["node.name==n1"])
     deployer("service update --secret-rm old --secret-add source=new,target=old web")
     assert read_files(cluster, "web", "old") == [b"new\r\n", None]

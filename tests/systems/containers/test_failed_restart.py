@@ -35,7 +35,8 @@ def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(mach
 def assert_views_agree_after_an_urgent_rotation(machine, name):
     """Check that the exit code, `service ps`, `service ls` and `status` all report a crash.
 
-    This repeats the row "urgent crash unchecked" of `harness.clusters.verdicts` in real Docker.
+    The case is an urgent rotation that crashes a program with no health check.
+    `harness.clusters.verdicts` defines it; here it runs in real Docker.
     """
     done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
     wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")

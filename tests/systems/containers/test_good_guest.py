@@ -65,12 +65,12 @@ def test_locked_cluster_does_not_slow_down_docker():
     guest.wait_for_secret()
 
 
-def test_no_stand_in_plugin_remains_while_the_agent_keeps_running():
+def test_no_placeholder_volume_plugin_remains_while_the_agent_is_running():
     assert STAND_IN not in run_in_cluster_dir("./small-cluster compose stop operator")
     wait_until_stand_in_has_gone()
 
 
-def test_stop_starts_an_unprivileged_stand_in_plugin_outside_the_project():
+def test_stopping_the_cluster_starts_a_separate_unprivileged_placeholder_volume_plugin():
     run_in_cluster_dir("docker volume create --driver strongroom --opt service=app unused")
     with expect_no_retry():
         assert STAND_IN in stop_cluster()
@@ -114,7 +114,7 @@ def test_stopped_cluster_does_not_slow_down_docker():
     guest.wait_for_secret()
 
 
-def test_killed_agent_slows_down_docker_until_small_cluster_stop():
+def test_killed_agent_slows_down_docker_until_the_cluster_is_stopped_properly():
     run_in_cluster_dir(f"docker kill {find_container('agent', CLUSTER)}")
     with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
         neighbour.time_command("docker volume ls")
@@ -125,7 +125,7 @@ def test_killed_agent_slows_down_docker_until_small_cluster_stop():
 
 
 @pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
-def test_container_would_start_without_secret_if_stand_in_plugin_hid_its_volume():
+def test_container_would_start_without_its_secret_if_placeholder_plugin_hid_its_volume():
     list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
     assert try_in_cluster_dir(list_files).returncode != 0
     run_in_cluster_dir(f"docker kill --signal HUP {STAND_IN}")
@@ -143,7 +143,7 @@ def test_start_and_stop_both_unblock_docker_when_the_agent_is_paused(remedy):
         assert "app" in run_in_cluster_dir("timeout 50 docker volume ls --quiet").split()
 
 
-def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_is_quick():
+def test_cluster_stop_deletes_the_stale_plugin_socket_after_all_containers_were_removed():
     run_in_cluster_dir("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
     ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
     printed = stop_cluster()
@@ -157,7 +157,7 @@ def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_i
     assert guest.read_secret() == VALUE
 
 
-def test_restore_does_not_slow_down_docker_and_down_keeps_delivered_files():
+def test_deleting_and_restoring_the_cluster_does_not_slow_down_docker():
     run_in_cluster_dir("strongroom backup create /mnt/backups")
     with expect_no_retry(), ThreadPoolExecutor() as pool:
         assert STAND_IN in run_in_cluster_dir(

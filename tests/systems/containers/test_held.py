@@ -1,7 +1,7 @@
 """A container cannot start without its secret; the agent starts it once the secret arrives.
 
-The program would run happily without its file. It prints what it read, so a container's log has
-each of its starts.
+The sample program does not need its secret file, so only Strongroom can block its start. It logs
+the file's content each time it starts.
 """
 
 import os
@@ -95,7 +95,7 @@ def test_unlock_starts_only_the_containers_that_were_waiting_for_secrets(shop):
     assert list_starts(shop, "created") == list_starts(shop, "once") == []
 
 
-def test_container_of_an_unknown_service_is_held_until_the_service_exists(shop):
+def test_container_of_an_unknown_service_cannot_start_until_the_service_exists(shop):
     refused = run_container(shop, "typo", "typo", service="cachet", wait="0")
     assert "service cachet does not exist or is not placed on this node" in refused.stderr
     wait_until(lambda: "container typo on node n1 is held" in read_findings(shop), "the finding")
@@ -112,7 +112,7 @@ def test_container_of_an_unknown_service_is_held_until_the_service_exists(shop):
     wait_until(lambda: list_starts(shop, "typo") == ["[hunter2]"], "its start")
 
 
-def test_restart_policy_starts_nothing_with_a_wiped_volume(shop):
+def test_docker_restart_policy_cannot_restart_a_container_whose_secrets_were_wiped(shop):
     before = list_starts(shop, "db")
     shop.ok("strongroom service rm db")
     wait_until(lambda: shop.run("docker exec db cat /run/secrets/pw").returncode, "the wipe")

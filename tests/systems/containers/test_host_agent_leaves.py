@@ -56,7 +56,7 @@ def type_commands(host, commands):
 
 
 def find_retries(host, *commands):
-    """Type the commands, and return the retries that Docker logs meanwhile."""
+    """Run commands on `host`, and return the volume plugin retries that Docker logs meanwhile."""
     read_log = "sudo journalctl --sync && sudo journalctl -u docker -o cat"
     before = host.ok(read_log)
     type_commands(host, commands)
@@ -94,7 +94,7 @@ def test_setup_remove_points_to_working_docker_cleanup_steps(host):
     assert_only_neighbours_remain(host, "data")
 
 
-def test_cleanup_removes_a_stale_socket_and_keeps_a_reused_volume_name(host):
+def test_cleanup_removes_a_stale_plugin_socket_but_keeps_a_local_volume_with_a_reused_name(host):
     host.ok(f"{CREATE_VOLUME} reused && docker rm -f app")
     # Up to 0.7.0, the unit left its socket behind, as a killed agent in a container does.
     socket = "/run/docker/plugins/strongroom.sock"

@@ -45,7 +45,7 @@ def run(*words: str, directory: str = ".") -> str:
 
 @pytest.mark.threat("T-127")
 def test_build_context_contains_the_source_but_no_key_files() -> None:
-    """Both builders are tested, because docker-compose 1.29 has its own .dockerignore parser."""
+    """Builds with both Docker and docker-compose 1.29, which has its own .dockerignore parser."""
     checkout = Path(os.environ["STRONGROOM_LAB"])
     copy = checkout.with_name("with-keys")
     shutil.copytree(checkout, copy, symlinks=True, ignore=shutil.ignore_patterns("*.whl", "etcd"))

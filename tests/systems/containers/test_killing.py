@@ -28,7 +28,7 @@ def unlock_manager(lab: ContainerLab, manager: str) -> None:
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2", "m3"])
-def test_rotation_works_without_a_killed_manager_which_restarts_locked(
+def test_rotation_works_while_a_manager_is_dead_and_that_manager_restarts_locked(
     lab: ContainerLab, manager: str
 ) -> None:
     lab.processes.kill(manager)
@@ -52,7 +52,7 @@ def test_service_keeps_its_secret_while_agent_is_down_and_is_updated_afterwards(
     lab.wait_until("red has the new version", lambda: lab.digest_in_place(RED) == digest)
 
 
-def test_agent_and_service_that_both_died_find_their_secret_again(lab: ContainerLab) -> None:
+def test_service_gets_its_secret_again_after_it_and_its_agent_were_killed(lab: ContainerLab):
     before = lab.digest_in_place(TWITTER)
     for name in (TWITTER.name, TWITTER.node):
         lab.processes.kill(name)
@@ -64,7 +64,7 @@ def test_agent_and_service_that_both_died_find_their_secret_again(lab: Container
 
 
 @pytest.mark.parametrize("service", [RED, BLUE], ids=lambda service: service.name)
-def test_killed_service_reads_its_secret_when_it_returns(lab: ContainerLab, service: Service):
+def test_killed_service_reads_its_secret_after_restarting(lab: ContainerLab, service: Service):
     before = lab.digest_in_place(service)
     lab.processes.kill(service.name)
     start_container(lab, service.name)
@@ -77,8 +77,10 @@ def test_operator_container_keeps_its_access_after_a_kill(lab: ContainerLab) -> 
     assert len(lab.managers_in_state("ready")) == 3
 
 
-def test_restarted_third_party_refuses_calls_until_the_credential_is_rotated(lab: ContainerLab):
-    """The lab's mock third party stores the credentials that it issued only in memory."""
+def test_restarted_mock_external_api_refuses_calls_until_its_credential_is_rotated(
+    lab: ContainerLab,
+):
+    """The lab's mock external API keeps credentials in memory, so a restart erases them."""
     lab.processes.kill("third-party")
     start_container(lab, "third-party")
     usage = lab.third_party("usage", "")

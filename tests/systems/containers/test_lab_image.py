@@ -99,12 +99,12 @@ def fetch(address: str, port: int, path: str, **headers: str) -> dict[str, Any]:
 
 
 def find_other_address() -> str:
-    """Return an address of the engine's machine that is not on loopback."""
+    """Return a non-loopback IP address of the Docker host."""
     return str(ip_network(json.loads(run(*OTHER_ADDRESS))[0]["Subnet"])[1])
 
 
 def find_page(shown: str) -> tuple[str, str]:
-    """Return host and path of the one-time address in a terminal's text."""
+    """Return the host and path of the one-time login URL in the terminal output `shown`."""
     ((host, path),) = re.findall(r"http://(\S+:8000)(/enter/\w+)", shown)
     return host, path
 
@@ -162,7 +162,9 @@ def enter(terminal: Terminal, line: str, prompt: str) -> str:
 
 
 @pytest.mark.threat("T-129")
-def test_readme_command_runs_an_exercise_and_dev_with_a_local_only_web_page(tmp_path: Path) -> None:
+def test_readme_lab_command_runs_an_exercise_and_a_dev_cluster_with_a_local_only_web_page(
+    tmp_path: Path,
+):
     demo, command = re.findall(
         r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
     )
@@ -238,7 +240,9 @@ def room() -> Iterator[tuple[str, ...]]:
 
 @pytest.mark.threat("T-171")
 @pytest.mark.control("T-171", without="./docker-compose.yml")
-def test_class_container_reaches_another_machine_but_lab_container_does_not(room: tuple[str, ...]):
+def test_classroom_container_can_reach_other_machines_but_standalone_lab_container_cannot(
+    room: tuple[str, ...],
+):
     listen = ("--listen", OTHER_MACHINE, "--file", "/tmp/room.key")
     # The board ends when its input does.
     until_eof = ("sh", "-c", '"$@" & cat; kill $!', "sh")
@@ -297,7 +301,7 @@ def remove_terminal_flags(command: str) -> list[str]:
     ],
     ids=["docker-run", "lesson", "class"],
 )
-def test_class_runs_as_the_manual_says(tmp_path, join, start, prompt, task) -> None:
+def test_manuals_commands_for_teaching_a_class_work(tmp_path, join, start, prompt, task) -> None:
     run(
         *remove_terminal_flags(start), *join.split()
     )  # the volume keeps the key for the next container
@@ -330,7 +334,7 @@ def test_lesson_container_can_gain_privileges_without_its_security_options() -> 
     assert [line in bare for line in UNPRIVILEGED] == [True, False, False]
 
 
-def test_both_lessons_run_from_the_image_file(tmp_path, join, monkeypatch) -> None:
+def test_lessons_run_from_a_docker_image_loaded_from_a_tar_file(tmp_path, join, monkeypatch):
     tasks = dict.fromkeys([*list_exercises(FIVE_IDEAS), *list_exercises(LEAKS)])
     (scenario,) = re.findall(r"`(strongroom lab --scenario \S+)`", read_plan(LEAKS))
 

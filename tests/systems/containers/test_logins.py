@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 
-def test_no_login_fails_although_a_manager_is_killed(machine):
+def test_no_application_login_fails_during_rotation_although_a_manager_is_killed(machine):
     machine.remove()  # the trial has its own cluster, of three managers
     trial = [
         "python",

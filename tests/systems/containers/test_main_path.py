@@ -75,7 +75,9 @@ class Stick:
         (ROOT / MOUNT_POINT.lstrip("/")).rmdir()
 
     def _run_in_both_roots(self, *commands: str) -> None:
-        """Run commands in both Docker's and the user's root directory, which are separate here."""
+        """Run commands in Docker's root filesystem and in the user's, which this test setup keeps
+        separate.
+        """
         for command in commands:
             ok(f"{command}; nsenter --target 1 --mount --root {command}", as_root=True)
 
@@ -149,8 +151,10 @@ def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Sti
     assert read_method() == "operator"
 
 
-def test_unlock_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> None:
-    """The test user is in no group, so root plays a user who may read another user's key."""
+def test_unlock_key_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> None:
+    """The caller must be able to read a key file that its owner cannot reach. The test user has no
+    group that would allow that, so the command runs as root.
+    """
     ok(
         f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",
         as_root=True,
@@ -215,7 +219,7 @@ def test_automatic_unlock_survives_an_upgrade_from_a_new_clone_and_a_stop(stick:
     wait_for_login()
 
 
-def test_status_reports_a_rotated_unlock_key_until_unlock_file_is_set_again(stick: Stick) -> None:
+def test_status_reports_an_outdated_unlock_key_file_until_auto_unlock_is_set_up_again(stick: Stick):
     maintain(f"strongroom key unlock rotate first --output {KEY}.new; mv {KEY}.new {KEY}")
     status = "strongroom status --format json || true"
     assert "unlock_key_invalid" in maintain(status)
@@ -223,7 +227,7 @@ def test_status_reports_a_rotated_unlock_key_until_unlock_file_is_set_again(stic
     assert "unlock_key_invalid" not in maintain(status)
 
 
-def test_unlock_person_turns_automatic_unlock_off(stick: Stick) -> None:
+def test_setting_the_unlock_method_to_person_turns_automatic_unlock_off(stick: Stick) -> None:
     maintain(f"{START} --unlock person; {START}")
     assert read_method() == "operator"
     DockerHost().power_cut()

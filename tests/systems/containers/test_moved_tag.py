@@ -24,7 +24,7 @@ def engine_restart() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("lab", "engine_restart")
-def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
+def test_lab_refuses_a_tag_moved_to_an_unsigned_image_and_runs_the_signed_image(tmp_path: Path):
     results = []
     for command in read_page_commands(PLACE):
         typed = command.replace("/tmp/lab-", f"{tmp_path}/")

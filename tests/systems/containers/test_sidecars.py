@@ -1,7 +1,7 @@
 """When a rotation restarts a container, the sidecars that share its namespaces keep working.
 
 The tests check TCP connections, System V and POSIX shared memory, and each container's number of
-starts. The part `new-docker` runs this file too.
+starts. The `new-docker` test suite also runs this file.
 """
 
 import re
@@ -105,7 +105,7 @@ def site(machine):
     machine.ok("strongroom service rm web other; strongroom secret rm key")
 
 
-def test_each_sidecar_restarts_once_after_the_owners_of_its_namespaces(site):
+def test_each_sidecar_restarts_once_after_the_containers_whose_namespaces_it_shares(site):
     # Docker replaces a name by the id, unless the container does not exist yet.
     site.create("named", "--network container:vpn")
     site.start(vpn=f"{VOLUME} --network bridge --ipc shareable", db=f"{VOLUME} --ipc shareable")
@@ -188,8 +188,10 @@ def test_sidecar_restarts_again_when_its_main_container_crashes(site):
     assert site.reaches("client", "vpn")
 
 
-def test_held_container_and_sidecar_start_although_another_plugin_hangs(site):
-    """Docker gives up on a closed socket after 15 s. A hanging socket avoids measuring time."""
+def test_container_awaiting_a_secret_and_its_sidecar_start_although_another_plugin_hangs(site):
+    """A dead plugin delays Docker by only 15 s, which a test would have to time. So this plugin
+    hangs instead, and any call to it blocks the start.
+    """
     machine, path = site.machine, "/run/docker/plugins/dead.sock"
     site.start(
         vpn=f"{VOLUME} --ipc shareable", client="--network container:vpn --ipc container:vpn"

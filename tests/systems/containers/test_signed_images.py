@@ -1,7 +1,7 @@
 """Only signed images get protected secrets, tested with real Docker and `ssh-keygen`.
 
-The tests share a cluster and build on each other. The program logs the password that it finds, and
-runs without one too.
+The tests share a cluster and build on each other. The sample container logs its password at
+startup, and also runs if it has none.
 """
 
 import os
@@ -80,7 +80,7 @@ def assert_refused(site: DockerHost, script: str, image: str = "bad") -> None:
 
 
 @pytest.mark.threat("T-117")
-def test_signed_image_runs_and_no_other_gets_the_volume(site: DockerHost) -> None:
+def test_only_a_signed_image_can_mount_the_secret_volume(site: DockerHost) -> None:
     wait_until(lambda: site.run(f"docker run --rm {VOLUME} good true").returncode == 0, "a start")
     site.ok(f"{RUN} --name web --restart always {VOLUME} good")
     assert_refused(site, f"{RUN} --name other {VOLUME} bad")
@@ -95,7 +95,7 @@ def test_signed_image_runs_and_no_other_gets_the_volume(site: DockerHost) -> Non
 
 
 def test_user_with_docker_access_can_bypass_the_signing_policy(site: DockerHost) -> None:
-    """The manual and the threat model document these ways to read a secret."""
+    """The bypass is a known limitation, which the manual and the threat model document."""
     path = site.ok("docker volume inspect --format '{{.Mountpoint}}' web").strip()
     for script in (
         "docker exec web cat /run/secrets/key",
@@ -135,7 +135,9 @@ def test_withdrawing_a_signature_wipes_the_volume_and_signing_refills_it(site: D
     assert list_starts(site, "web") == ["password=first"] * 2
 
 
-def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: DockerHost) -> None:
+def test_secret_that_requires_signed_images_does_not_reach_a_running_unsigned_container(
+    site: DockerHost,
+):
     site.ok(
         "printf open | strongroom secret create plain -\n"
         "printf closed | strongroom secret create strict -\n"
@@ -152,7 +154,9 @@ def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: 
 
 
 def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) -> None:
-    """The volume `web` has the option `allow-empty`, which a signing policy overrides."""
+    """The volume option `allow-empty` normally lets a container start without secrets, but a
+    signing policy overrides it.
+    """
     site.power_cut()
     for container in ("web", "job"):
         wait_until(lambda c=container: "is held" in site.state(c)["Error"], "the refusal")
@@ -164,7 +168,7 @@ def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) ->
     site.ok("docker rm -f job")
 
 
-def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: DockerHost) -> None:
+def test_secret_volume_survives_removal_of_the_images_signer_and_a_backup_restore(site: DockerHost):
     site.ok("strongroom team update release --no-member alice")
     site.ok("printf second | strongroom secret rotate key -")
     assert read_file(site, "web") == "second"

@@ -38,7 +38,7 @@ def wait_for_preview(machine, command):
 
 
 def move_tag(machine, version):
-    """Give the tag a new image, as a pull would."""
+    """Point the test image's tag at a different image, as `docker pull` would."""
     machine.ok(
         f"docker create --name draft {os.environ['BASE_IMAGE']} {version}\n"
         "docker commit draft postgres:17; docker rm draft"

@@ -18,14 +18,14 @@ def test_status_has_no_warning_about_the_etcd_version_in_the_images(lab: Contain
     assert [finding["why"] for finding in status["findings"] if "etcd" in finding["why"]] == []
 
 
-def test_compose_up_does_not_start_the_lab_service(lab: ContainerLab) -> None:
+def test_compose_up_does_not_start_the_interactive_lab_container(lab: ContainerLab) -> None:
     label = '{{.Label "com.docker.compose.service"}}'
     services = lab.engine.run("docker", "ps", "--all", "--format", label).split()
     assert "m1" in services
     assert "lab" not in services
 
 
-def test_lab_skips_only_the_expected_checks_in_containers(lab: ContainerLab) -> None:
+def test_lab_scenario_in_containers_skips_only_a_known_list_of_checks(lab: ContainerLab) -> None:
     observed = lab.narrator.observations
     assert {
         observation.check for observation in observed if observation.verdict is Verdict.NOT_SHOWN

@@ -62,7 +62,9 @@ def clean_engine(images):
 
 
 def take_inventory():
-    """Return Docker's objects, our mounts, and the files where Strongroom writes any."""
+    """List Docker's objects, Strongroom's mounts, and the files in directories that Strongroom
+    writes to.
+    """
     return set(ok(INVENTORY, as_root=True).splitlines())
 
 
@@ -90,7 +92,7 @@ def assert_nothing_is_left(before, printed):
     assert "no small cluster" in run_in_cluster_dir(UNINSTALL)
 
 
-def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
+def test_migrated_project_returns_to_plain_compose_and_keeps_its_rotated_password():
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     shop = Shop(LAB)
     (hook,) = re.findall(r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks"))
@@ -130,7 +132,7 @@ def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
 
 
 @pytest.mark.threat("T-221")
-def test_uninstall_needs_unused_volumes_and_confirmation_and_is_resumable():
+def test_uninstall_refuses_volumes_in_use_asks_for_confirmation_and_can_be_resumed():
     ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")
@@ -196,7 +198,7 @@ def test_uninstall_finishes_after_every_container_and_image_was_removed():
     assert_nothing_is_left(before, run_in_cluster_dir(UNINSTALL))
 
 
-def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
+def test_uninstall_keeps_other_cli_contexts_and_a_lab_with_the_same_compose_project_name():
     guest.install_cluster(flags="")
     run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
     assert (
@@ -220,7 +222,7 @@ def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
 
 
 @pytest.mark.parametrize("is_running", [True, False])
-def test_uninstall_spares_the_agent_on_the_host_and_its_volume_of_the_same_name(is_running):
+def test_uninstalling_the_small_cluster_keeps_a_host_installed_agent_and_its_volume(is_running):
     guest.install_cluster()
     run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
     host = DockerHost()

@@ -28,7 +28,7 @@ WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
 
 
 def compose(*words: str, release: str = "", stdin: str = "", check: bool = True) -> str:
-    """Run docker-compose in today's checkout, or in that of a release."""
+    """Run docker-compose in the current checkout, or in a checkout of an earlier release."""
     checkout = unpack_release(release) if release else LAB
     place = {"STRONGROOM_DIRECTORY": os.path.relpath(checkout, LAB)}
     done = subprocess.run(
@@ -54,7 +54,7 @@ def fetch_status(manager: str) -> dict[str, Any]:
 
 
 def wait_until_ready(manager: str) -> dict[str, Any]:
-    """Return a manager's status once it shows all three as ready."""
+    """Wait until `manager` reports all three managers as ready, and return its status."""
 
     def ready() -> dict[str, Any]:
         status = fetch_status(manager).get("cluster") or {}

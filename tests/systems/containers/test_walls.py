@@ -96,7 +96,7 @@ def _can_import(lab: ContainerLab, name: str, module: str) -> bool:
     return "ModuleNotFoundError" not in lab.engine.run(*words, check=False)
 
 
-def test_manager_and_agent_share_their_layers(lab: ContainerLab) -> None:
+def test_manager_and_agent_images_share_their_docker_layers(lab: ContainerLab) -> None:
     words = ("docker", "image", "inspect", "strongroom-agent", "strongroom-manager")
     agent, manager = (image["RootFS"]["Layers"] for image in json.loads(lab.engine.run(*words)))
     shared = [a for a, b in zip(agent, manager, strict=False) if a == b]

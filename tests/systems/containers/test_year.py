@@ -1,7 +1,8 @@
 """A small cluster survives a year's upgrades, outages and restores; see docs/design/year.md.
 
-The owner types the manual's commands, and what the product prints. The events share the cluster,
-and run in their order. `-k` chooses some; the upgrade and the hook always come first.
+The tests run the commands that the manual gives or Strongroom suggests. They share one cluster and
+run in file order. Even if `-k` selects only some, fixtures first upgrade the cluster and set up its
+rotation hook.
 """
 
 import json
@@ -149,7 +150,7 @@ def back_up(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
-def test_upgrade_from_0_4_0_raises_the_store_format(upgraded: Shop) -> None:
+def test_upgrade_from_0_4_0_increases_the_store_format_version(upgraded: Shop) -> None:
     """This test uses a separate cluster, which is removed before the next test."""
     assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
@@ -162,7 +163,7 @@ def test_second_rotation_succeeds_right_after_the_first(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
-def test_database_user_of_a_hook_can_be_replaced_as_the_changelog_describes(shop: Shop) -> None:
+def test_database_user_of_a_rotation_hook_can_be_replaced_as_the_changelog_describes(shop: Shop):
     place = "../../CHANGELOG#separate-two-hooks"
     assert 'password_file = "shop.password"' in shop.run_in_cluster_dir(*read_page_commands(place))
     old = shop.type(f"docker exec {find_container('m1', CLUSTER)} cat /hooks/shop.password")
@@ -176,7 +177,7 @@ def test_database_user_of_a_hook_can_be_replaced_as_the_changelog_describes(shop
     rotate_by_hook(shop)
 
 
-def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -> None:
+def test_second_rotation_hook_with_the_same_password_file_name_is_refused(shop: Shop) -> None:
     shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
     refusal = shop.refused(
         read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"),
@@ -185,7 +186,7 @@ def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -
     assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
 
 
-def test_docker_restarts_with_ten_volumes_without_waiting_for_the_plugin(shop: Shop) -> None:
+def test_docker_restarts_with_ten_secret_volumes_without_waiting_for_the_volume_plugin(shop: Shop):
     others = [f"other-{number}" for number in range(8)]
     for name in others:
         shop.type(
@@ -234,7 +235,7 @@ def test_application_recovers_from_an_outage_with_automatic_unlock(shop: Shop, o
     rotate_by_hook(shop)
 
 
-def test_second_adopt_applies_a_changed_database_name_to_the_adopted_url(shop: Shop) -> None:
+def test_rerunning_compose_adopt_applies_a_changed_database_name_to_the_connection_url(shop: Shop):
     shop.type(f"docker exec {DB} psql -U shop -c 'CREATE DATABASE outlet'")
     shop.type("sed -i s/DB_NAME=shop/DB_NAME=outlet/ .env")
     shop.type(*read_page_commands("adopt#plan-and-apply")[1:])

@@ -127,7 +127,7 @@ def test_unprivileged_container_can_read_its_secret() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_agent_trust_needs_no_restart_and_keeps_secrets_readable() -> None:
+def test_agent_trust_command_needs_no_restart_and_keeps_secrets_readable() -> None:
     agent, old = find_container("agent", CLUSTER), run_in_container("web", f"cat {SECRET}")
     started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
     before = ok(started)
@@ -149,14 +149,14 @@ def test_containers_keep_their_secrets_while_the_agent_is_killed_and_restarted()
 
 
 @pytest.mark.usefixtures("example")
-def test_stop_with_a_wrong_key_stops_nothing() -> None:
+def test_small_cluster_keeps_running_if_stop_is_given_a_wrong_unlock_key() -> None:
     running = list_project_containers(CLUSTER)
     assert "Nothing was changed" in expect_refusal("./small-cluster stop --key ~/absent.key")
     assert list_project_containers(CLUSTER) == running
 
 
 @pytest.mark.usefixtures("example")
-def test_removed_service_takes_the_file_from_a_running_container() -> None:
+def test_removing_a_service_deletes_its_secret_file_from_a_running_container() -> None:
     run_strongroom("service rm web")
     assert run_in_container("web", f"cat {SECRET}") == ""
     assert "`strongroom service ps web`" in ok("docker volume inspect compose_web-secrets\n")
@@ -227,7 +227,7 @@ def test_volume_create_refuses_an_invalid_mode() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_rotation_restarts_a_container_with_on_change_restart() -> None:
+def test_rotation_restarts_a_container_that_has_the_on_change_restart_option() -> None:
     """The option `on-change-restart` is for programs that read their secrets only at startup."""
     options = "-o service=web -o on-change-restart=true"
     admin = "cat /run/secrets/admin-password"
@@ -267,7 +267,7 @@ def test_volume_is_refused_if_the_agent_lacks_mount_propagation() -> None:
 
 @pytest.mark.usefixtures("example")
 @pytest.mark.threat("T-127")
-def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
+def test_starting_the_cluster_again_changes_nothing_and_leaves_no_copy_of_the_unlock_key() -> None:
     key, running = KEY.read_text(), ok("docker ps -q")
     done = run_on_host(f"{START} /mnt/usb/unlock.key")
     assert done.returncode == 0, done.stderr
@@ -299,7 +299,7 @@ def reply_on_a_terminal(command: str, prompt: str, reply: str) -> str:
 
 
 @pytest.mark.usefixtures("example")
-def test_wrapper_script_reads_values_from_files_pipes_and_a_terminal() -> None:
+def test_cli_wrapper_reads_secret_values_from_files_pipes_and_a_terminal() -> None:
     ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
     ok(read_section_commands("small-cluster#files-and-the-command")[0])
     ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
@@ -334,7 +334,7 @@ services:
 
 @pytest.mark.usefixtures("example")
 @pytest.mark.threat("T-76")
-def test_wrapper_script_adopts_shell_variables_and_an_external_env_file() -> None:
+def test_compose_adopt_via_cli_wrapper_reads_shell_variables_and_an_external_env_file() -> None:
     ok(
         f"""cd; mkdir adopted newer; echo QUEUE_PASSWORD=from-outside >outside.env
         echo {shlex.quote(COMPOSE_2)} >newer/docker-compose; chmod +x newer/docker-compose
@@ -355,7 +355,7 @@ def test_wrapper_script_adopts_shell_variables_and_an_external_env_file() -> Non
 
 
 @pytest.mark.usefixtures("example")
-def test_both_small_cluster_script_paths_read_the_same_override_file() -> None:
+def test_small_cluster_script_reads_the_same_compose_override_from_either_install_path() -> None:
     override = LAB / EXAMPLE / "strongroom.override.yml"
     override.write_text('services: {m1: {volumes: ["./hooks:/hooks/${DB_IMAGE}"]}}')
     direct = f"docker compose -p {CLUSTER} -f strongroom.yml"
@@ -373,8 +373,10 @@ def test_both_small_cluster_script_paths_read_the_same_override_file() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_installed_cli_works_with_the_small_clusters_context() -> None:
-    """This test uses root's existing installation; tools/test_wheel.sh tests installing."""
+def test_installed_cli_connects_with_the_small_clusters_saved_credentials() -> None:
+    """Uses the CLI already installed for the root user; tools/test_wheel.sh tests the installation
+    itself.
+    """
     command = read_section_commands("small-cluster#the-installed-command")[-1].removeprefix(
         "~/.local/strongroom/bin/"
     )
@@ -387,7 +389,7 @@ c.request('GET', sys.argv[1], headers={'Host': sys.argv[2]}); print(c.getrespons
 
 
 @pytest.mark.usefixtures("example")
-def test_page_and_manager_are_published_on_loopback_only() -> None:
+def test_web_page_and_manager_ports_are_published_on_loopback_only() -> None:
     (command,) = read_section_commands("small-cluster#web-page")
     ok(command.replace(" up ", " up -d "))
     page = find_container("page", CLUSTER)
@@ -400,7 +402,7 @@ def test_page_and_manager_are_published_on_loopback_only() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
+def test_restoring_a_backup_on_a_new_machine_delivers_the_applications_secret_files() -> None:
     old = run_in_container("web", f"cat {SECRET}")
     run_strongroom("node update node1 --label-add room=cellar")
     assert re.search(
@@ -451,7 +453,7 @@ def assert_start_repairs(value: str) -> None:
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
+def test_small_cluster_start_repairs_its_manager_container_after_the_0_3_0_lab_replaced_it():
     manager = find_container("m1", SHARED)
     ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
     assert find_container("m1", SHARED) not in {manager, ""}
@@ -460,7 +462,7 @@ def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
+def test_small_cluster_start_repairs_its_manager_container_after_the_lab_replaced_it() -> None:
     tutorial.follow_section("start-without-the-demo")
     assert ok(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
     assert_start_repairs("repaired")

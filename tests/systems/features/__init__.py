@@ -1,1 +1,1 @@
-"""Shows that every feature can be deleted: `make test-features`."""
+"""`make test-features` checks that Strongroom works with any optional feature deleted."""

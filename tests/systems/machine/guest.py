@@ -1,7 +1,7 @@
-"""A whole machine under qemu: its own kernel, UEFI, a software TPM, swap, and no network.
+"""A QEMU virtual machine with its own kernel, UEFI, a software TPM, swap, and no network.
 
-The test sits at the user's terminal, which is a serial port. So what it types and reads, such as
-the unlock key, is stored only outside the machine, as in a password manager.
+Tests control it through a serial console. So what they type and read, such as the unlock key, is
+stored only outside the machine, as in a password manager.
 """
 # ruff: noqa: T201  # a failed test shows the terminal
 

@@ -1,7 +1,7 @@
-"""Builds a Debian disk on which an ordinary user with sudo has installed the package.
+"""Builds a Debian disk image on which an ordinary user with sudo has installed Strongroom.
 
-pip takes many minutes under emulation. So the user types the manual's commands for the package in a
-chroot, before the first boot. No secret exists yet at that time.
+pip takes many minutes under emulation, so the manual's installation commands run in a chroot before
+the first boot. No secret exists yet at that time.
 """
 
 import shutil
@@ -52,7 +52,10 @@ NEEDLESS_UNITS = (
 
 
 class Tree:
-    """The directory that becomes the disk image; the module `packages` treats it as a machine."""
+    """The directory that becomes the disk image.
+
+    It has the interface of a test machine, so that the helpers in `packages` can work on it.
+    """
 
     def __init__(self, disk):
         self.disk, self.home = disk, disk / HOME.lstrip("/")
@@ -61,7 +64,8 @@ class Tree:
 def build_image(suite, directory, commit=None):
     """Write `disk`, `vmlinuz` and `initrd.img` into `directory`.
 
-    The user has installed this checkout, or `commit`. Either way, ~/clone is this checkout.
+    Strongroom is installed on the disk from `commit` if given, or else from this checkout. In both
+    cases, ~/clone holds this checkout.
     """
     archive = subprocess.check_output(["tools/setup_machine.sh", suite], cwd=ROOT, text=True)
     tree = Tree(directory / "tree")
@@ -95,7 +99,9 @@ def configure_system(root):
 
 
 def offer_clone(tree, downloads, commit):
-    """Give the user a clone, and let their pip find the packages of its lock without a network."""
+    """Put a clone of the repository in the disk image, and make its locked dependencies installable
+    offline.
+    """
     packages.check_out(tree, commit)
     version = (tree.disk / "usr/bin/python3").readlink().name.removeprefix("python")
     pip = (sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:")

@@ -14,7 +14,7 @@ RECLAIM_ATTEMPTS = 10
 
 
 def compute_marker(name):
-    """Return what the machine's command `marker NAME` prints."""
+    """Return the test value that the helper command `marker NAME` prints in the virtual machine."""
     return hashlib.sha256(f"marker {name}".encode()).hexdigest()[:48].encode()
 
 
@@ -30,7 +30,9 @@ def search_device(device, wanted):
 
 
 class Search:
-    """Searches disk and swap for forbidden values, and for control values that must be found."""
+    """Searches disk and swap for leaked secrets, and for planted values that prove the search
+    works.
+    """
 
     def __init__(self, guest):
         self._guest = guest
@@ -39,7 +41,9 @@ class Search:
         self._planted = 0
 
     def forbid_marker(self, name):
-        """Search for this marker from now on; return the command that prints it."""
+        """Treat the test value called `name` as a leak in later searches; return the command that
+        prints it.
+        """
         self._forbidden[f"value {name}"] = compute_marker(name)
         return f"marker {name}"
 
@@ -52,9 +56,9 @@ class Search:
         }
 
     def flush_memory(self):
-        """Force memory out to disk and swap, and write a new control value to each device.
+        """Force memory out to disk and swap, and plant a new value on each that searches must find.
 
-        While swap is off, its last control stays.
+        While swap is off, the value last planted there is still used.
         """
         self._planted += 1
         guest, encode = self._guest, ENCODERS[self._planted % len(ENCODERS)]
@@ -71,7 +75,9 @@ class Search:
         guest.ok("sudo journalctl --sync && sync")
 
     def find_leaks(self):
-        """Return the forbidden values found on disk or swap. Fail if a control value is missed."""
+        """Return the secrets found on disk or swap. Fail if the search misses a value planted to
+        test it.
+        """
         leaks = set()
         for device in (self._guest.disk, self._guest.swap):
             found = search_device(device, self._forbidden | {"control": self._controls[device]})

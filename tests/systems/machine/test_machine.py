@@ -151,7 +151,7 @@ STEPS = (
 
 @pytest.mark.threat("T-219")
 @pytest.mark.parametrize("suite", ["trixie", "bookworm"])
-def test_no_value_and_no_unlock_key_reaches_disk_or_swap(suite, tmp_path):
+def test_no_secret_value_or_unlock_key_reaches_disk_or_swap(suite, tmp_path):
     with log_in_to_new_machine(suite, tmp_path) as user:
         for step in STEPS:
             start_s = time.monotonic()

@@ -18,7 +18,9 @@ class User:
         self.key = self.password = ""
 
     def type(self, command):
-        """Type a command that must succeed. Reply to its questions, and note any new key."""
+        """Run a command that must succeed, reply to its prompts, and remember any unlock key that
+        it shows.
+        """
         shown = self.guest.ok(command, {"person or systemd? ": "person", "Unlock key: ": self.key})
         if keys := re.findall(KEY, shown):
             (self.key,) = keys
@@ -30,12 +32,14 @@ class User:
         self.type(f"{self.search.forbid_marker(marker)} | strongroom secret rotate db-password")
 
     def exhaust_memory(self):
-        """Start workers until the kernel kills one; return the cgroups of all its victims."""
+        """Start memory-hungry processes until the OOM killer ends one; return the cgroups of all
+        that it killed.
+        """
         self.guest.run("sudo systemd-run --wait --unit crowd crowd")
         return self.type("sudo dmesg | grep -o 'task_memcg=[^,]*'")
 
     def wait_for_program(self):
-        """Wait until the running `web` has read the newest password."""
+        """Wait until the program of the service `web` has read the newest password."""
         digest = hashlib.sha256(compute_marker(self.password)).hexdigest()
         this_run = "_SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID web)"
         self.guest.wait_for(f"sudo journalctl {this_run} | grep {digest}")

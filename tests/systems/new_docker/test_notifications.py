@@ -118,7 +118,9 @@ def start_project(site, services, options):
 
 
 def start_neighbours(site, options):
-    """Start all sample containers; return their logs, and the names of those with the volume."""
+    """Start all sample containers; return their logs, and the names of those that mount the secret
+    volume.
+    """
     start_project(site, USERS | BYSTANDERS | PROFILER, options)
     site.ok("docker compose run -d --rm --no-deps --name job app")
     for service in ("app", "host-pid"):
@@ -172,7 +174,7 @@ def test_rotation_signals_each_container_once_without_the_docker_socket(site):
         assert read_container_file(site, name, "/exec.log") == "start first\n"
 
 
-def test_each_container_of_the_volume_is_restarted_once(site):
+def test_rotation_restarts_each_container_that_mounts_the_secret_volume_once(site):
     logs, users = start_neighbours(site, RESTART)
     site.ok("docker pause shop-paused-1")
     for value in ("second", "third"):
@@ -184,7 +186,7 @@ def test_each_container_of_the_volume_is_restarted_once(site):
         assert_listed(site)
 
 
-def test_sidecar_with_a_volume_of_its_own_survives_the_restart_of_both(site):
+def test_sidecar_with_its_own_secret_volume_works_after_it_and_its_main_container_restart(site):
     sidecar = {"volumes": ["second:/run/secrets"], "pid": "service:app"}
     start_project(site, {"app": USERS["app"], "sidecar": sidecar}, RESTART)
     rotate(site, "second")
@@ -281,7 +283,9 @@ def test_status_suggests_a_fix_for_a_local_volume_that_shadows_a_secret_volume(s
 
 
 def test_documented_systemd_unit_starts_the_project_once_the_agent_is_back(site, tmp_path):
-    """Here systemd runs outside the Docker host, so the unit's command is wrapped in `on-host`."""
+    """In this test setup systemd runs outside the Docker host, so the unit runs its command through
+    the helper `on-host`.
+    """
     start_project(site, {"app": USERS["app"]}, {})
     boot_without_the_cluster(site)
     engine, unit = tmp_path / "docker.service", tmp_path / "shop.service"

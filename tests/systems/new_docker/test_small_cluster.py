@@ -85,7 +85,7 @@ def test_repeated_start_recreates_no_container(flags):
     assert "sees all of" not in printed
 
 
-def test_wrapper_script_signs_checks_and_withdraws_an_image():
+def test_cli_wrapper_can_sign_an_image_check_it_and_withdraw_the_signature():
     type_in(
         BUILD,
         "printf value | strongroom secret create db-password -",
@@ -111,7 +111,9 @@ def test_wrapper_script_signs_checks_and_withdraws_an_image():
 @pytest.mark.parametrize(
     ("option", "event"), [("signal=HUP", "signal"), ("on-change-restart=true", "start")]
 )
-def test_agent_in_a_container_notifies_exactly_the_containers_of_a_volume(option, event):
+def test_containerised_agent_notifies_only_the_containers_that_mount_the_changed_volume(
+    option, event
+):
     program = (
         'say() { echo $1 $(cat /run/secrets/key 2>/dev/null); }; trap "say signal" HUP;'
         " trap exit TERM; say start; sleep 3000 & while :; do wait; done"
@@ -141,7 +143,7 @@ def test_agent_in_a_container_notifies_exactly_the_containers_of_a_volume(option
 
 
 @pytest.mark.threat("T-206")
-def test_usb_stick_inserted_after_boot_unlocks_and_only_run_media_is_mounted():
+def test_usb_stick_inserted_after_boot_unlocks_the_manager():
     DockerHost().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
     wait_until(lambda: find_container("unlocker", CLUSTER), "the unlocker is back")
@@ -168,7 +170,7 @@ def test_start_picks_up_a_rotated_unlock_key_in_the_same_file():
     assert "unlock_key_invalid" not in type_in(f"{START} --unlock file", status)
 
 
-def test_key_file_outside_run_media_prints_a_warning_but_still_unlocks():
+def test_unlock_key_outside_the_removable_media_directory_works_with_a_warning():
     place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
     ok(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")

@@ -17,7 +17,7 @@ from tests.harness.servers.etcd_versions import (
 
 
 def add_manager(cluster: RunningCluster, program: Path) -> ManagerProcess:
-    """Start an empty manager with a given etcd."""
+    """Start an uninitialised manager that uses the etcd binary `program`."""
     name = f"m{len(cluster.managers) + 1}"
     manager = ManagerProcess(name, cluster.base / name, cluster.env, program)
     cluster.managers.append(manager)
@@ -47,7 +47,7 @@ def read_etcd_findings(manager: ManagerProcess) -> str:
 
 
 def upgrade(cluster: RunningCluster, manager: ManagerProcess, program: Path, *flags: str) -> None:
-    """Restart and unlock a manager with another etcd."""
+    """Restart a manager with the etcd binary `program`, and unlock it."""
     restart_with_etcd(manager, program, *flags)
     manager.unlock(cluster.unlock_key)
 
@@ -120,7 +120,9 @@ def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
 
 @pytest.mark.needs_root
 def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
-    """A node receives a rotation after each restart. One manager is down for a while."""
+    """Secret rotations must keep reaching a node after each manager's restart, even while one
+    manager is down.
+    """
     programs = {minor: require_etcd_version(minor) for minor in ("3.4", "3.5", "3.6")}
     with empty_cluster("etcd") as cluster:
         create_cluster(cluster, programs["3.4"], managers=3)
@@ -186,7 +188,7 @@ def test_manager_upgrades_etcd_from_3_6_to_3_7() -> None:
         assert "is not tested" not in read_etcd_findings(first)
 
 
-def test_untested_etcd_version_runs_only_with_allow_untested_etcd() -> None:
+def test_untested_etcd_version_runs_only_with_the_allow_untested_etcd_flag() -> None:
     with empty_cluster("etcd") as cluster:
         newest = require_etcd_version("3.7")
         untested = write_etcd_wrapper("3.8.0", cluster.base / "etcd-3.8", newest)

@@ -1,4 +1,6 @@
-"""With `--keep-alive`, real clients keep their connection, and see every change on it."""
+"""With `--keep-alive`, real HTTP clients reuse one connection to the agent and still see every
+change to their secrets.
+"""
 
 import contextlib
 import json
@@ -63,7 +65,9 @@ def get_socket_path(cluster):
 
 @contextlib.contextmanager
 def start_hvac(cluster):
-    """Yield a function that reads a secret, and returns its value and the connections so far."""
+    """Yield a function that reads a secret with the Vault client hvac, and returns the value and
+    the number of connections opened so far.
+    """
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")
@@ -79,7 +83,7 @@ def start_hvac(cluster):
 
 
 @pytest.mark.threat("T-173")
-def test_hvac_sees_rotation_withdrawal_restart_and_removal(cluster):
+def test_hvac_client_with_keep_alive_sees_secret_changes_and_survives_an_agent_restart(cluster):
     with start_hvac(cluster) as read:
         assert read("db") == "first 1"
         cluster.rotate("db", b"second")
@@ -100,7 +104,7 @@ def test_hvac_sees_rotation_withdrawal_restart_and_removal(cluster):
 
 
 @pytest.mark.threat("T-174")
-def test_curl_and_a_rotation_get_through_while_300_callers_read(cluster):
+def test_curl_request_and_rotation_succeed_while_300_clients_read_secrets(cluster):
     path, url = get_socket_path(cluster), "http://localhost/v1/secret/data/db"
     server = Server("", "", cluster.agents[0].pid, path, UID, "any", "one")
     command = [*AS_SERVICE, "curl", "-qsS", "--unix-socket", str(path), "-w", " %{num_connects}\n"]

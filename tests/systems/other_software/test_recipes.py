@@ -1,4 +1,6 @@
-"""The recipes of docs/how-to/services.md: each real program is started, rotated and stopped."""
+"""Runs each example program of docs/how-to/services.md: starts it, rotates its secret, and stops
+it.
+"""
 
 import os
 import re
@@ -236,15 +238,15 @@ def test_nginx_reloads_its_tls_key(recipe_for, tmp_path):
     rotate_tls_key(recipe, tmp_path, connects)
 
 
-def test_gunicorn_with_preload_restarts_with_the_new_file(recipe_for):
+def test_gunicorn_with_preload_restarts_with_the_rotated_secret_file(recipe_for):
     rotate_token(recipe_for("Gunicorn", "gunicorn"))
 
 
-def test_npm_start_restarts_with_the_new_variable(recipe_for):
+def test_npm_start_restarts_with_the_rotated_secret_in_its_environment(recipe_for):
     rotate_token(recipe_for("npm", "npm"))
 
 
-def test_a_jvm_restarts_with_the_new_file(recipe_for):
+def test_jvm_restarts_with_the_rotated_secret_file(recipe_for):
     recipe = recipe_for("Java", "javac")
     run_in(recipe.directory, "javac App.java; jar -cfe app.jar App App.class")
     rotate_token(recipe)

@@ -80,7 +80,7 @@ def test_setup_refuses_bad_flags_or_environment_without_changing_files(machine):
     assert list_files(machine) == before
 
 
-def test_repeating_setup_or_setup_remove_changes_nothing(machine):
+def test_running_setup_twice_with_or_without_the_remove_flag_changes_nothing_more(machine):
     def read_installation():
         places = "/etc /opt /usr/local /root ~/.config/strongroom/contexts"
         return machine.ok(
@@ -98,7 +98,7 @@ def test_repeating_setup_or_setup_remove_changes_nothing(machine):
 
 
 @pytest.mark.threat("T-190")
-def test_secret_survives_reboots_and_setup_remove_on_a_single_machine(machine):
+def test_secret_on_a_single_machine_survives_reboots_and_setup_with_the_remove_flag(machine):
     setup, verify, *commands, unlock = (
         command
         for command in read_page_commands("install#one-machine")
@@ -180,7 +180,7 @@ def test_rerunning_setup_upgrades_and_changes_the_unlock_method(machine):
     assert "newer release" in expect_refusal(machine, SETUP)
 
 
-def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
+def test_systemd_still_unlocks_the_manager_after_an_unlock_key_change_and_a_restore(machine):
     machine.ok(f"{SETUP} --unlock systemd")
     deliver(machine)
     machine.ok("strongroom key unlock rotate first --output second.key")
@@ -225,7 +225,7 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
         "--unlock-key-file unlock.key --new-authorities --engine etcd",
     ],
 )
-def test_restored_machine_gets_a_lost_nodes_secrets_only_after_replace_node(venv, flags):
+def test_restored_machine_gets_a_lost_nodes_secrets_only_with_the_replace_node_flag(venv, flags):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         deliver(m1)
@@ -264,7 +264,7 @@ def test_restored_machine_gets_a_lost_nodes_secrets_only_after_replace_node(venv
         wait_for_file(new)
 
 
-def test_undoing_a_wrong_replace_node_deletes_that_nodes_files(venv):
+def test_undoing_replacement_of_the_wrong_node_deletes_the_secret_files_meant_for_it(venv):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         m1.ok("strongroom token create --role worker --output token")
@@ -297,7 +297,7 @@ def test_undoing_a_wrong_replace_node_deletes_that_nodes_files(venv):
         wait_for_file(new)
 
 
-def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
+def test_commands_suggested_after_a_reinstallation_reconnect_the_node(venv):
     machines = boot_machines(venv, m1="10.0.0.1", n1="10.0.0.11", again="10.0.0.12")
     with machines as (m1, n1, again):
         join_n1 = f"{SETUP} --name n1 --manager 10.0.0.1 --token-file token"
@@ -350,7 +350,7 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
         wait_for_file(again, b"of the new cluster")
 
 
-def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
+def test_library_update_restarts_a_manager_only_if_it_can_unlock_itself(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
     update = "sudo install /usr/lib/*/libssl.so.3 /usr/local/lib && sudo ldconfig -X"
@@ -459,7 +459,7 @@ def test_setup_resumes_after_kills_between_file_writes(machine):
     deliver(machine)
 
 
-def test_setup_recovers_from_an_unsaved_join_and_a_symlinked_config_directory(machine):
+def test_setup_can_be_rerun_after_failing_to_save_the_node_identity_or_cli_config(machine):
     machine.ok("mkdir .config && ln -s /etc/systemd .config/strongroom")
     machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
     obstacle = "/var/lib/strongroom-agent/.identity.json.tmp"

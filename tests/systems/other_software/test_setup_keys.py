@@ -90,7 +90,7 @@ def test_setup_resumed_after_cluster_creation_requires_the_unlock_key(machine):
     assert find_key_files(machine) == []
 
 
-def test_a_user_who_lost_the_key_of_an_interrupted_run_can_start_again(machine):
+def test_setup_can_start_over_if_the_unlock_key_of_an_interrupted_run_is_lost(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     interrupt_at(machine, setup, "wait_until_serving")
     for command in read_page_commands("install#remove-strongroom"):
@@ -99,7 +99,7 @@ def test_a_user_who_lost_the_key_of_an_interrupted_run_can_start_again(machine):
     deliver(machine)
 
 
-def test_every_run_advises_erasing_the_default_key_file_until_it_is_gone(machine):
+def test_setup_advises_erasing_the_default_unlock_key_file_until_it_is_gone(machine):
     report = machine.ok(f"{SETUP} --unlock person")
     assert find_key_files(machine) == ["/root/unlock.key"]
     (erase,) = re.findall("`(sudo shred .*?)`", report)
@@ -122,7 +122,7 @@ def test_systemd_credential_is_zeroed_when_replaced_or_deleted(machine):
         os.close(old)
 
 
-def test_a_join_and_both_kinds_of_restore_need_no_key_file(venv):
+def test_setup_joins_a_cluster_or_restores_a_backup_without_an_unlock_key_file(venv):
     addresses = {"m1": "10.0.0.1", "m2": "10.0.0.2", "same": "10.0.0.3", "new": "10.0.0.4"}
     with boot_machines(venv, **addresses) as (m1, m2, same, new):
         setup = f"{SETUP} --unlock person {NO_FILE}"

@@ -286,8 +286,10 @@ services:
     [(V4, ["cache", "db", "pg", "web"]), (V5, ["web"])],
     ids=["0.4.0", "0.5.0"],
 )
-def test_adopt_moves_passwords_of_databases_with_common_healthchecks(shop, earlier, services):
-    """Release 0.5.0 mistook a word in each of these health checks for a password."""
+def test_compose_adopt_migrates_passwords_of_databases_with_common_health_checks(
+    shop, earlier, services
+):
+    """Release 0.5.0 mistook a word in several common database health checks for a password."""
 
     def list_moved(report):
         return sorted({row["service"] for row in report["moved"]})

@@ -1,4 +1,4 @@
-"""Values that an earlier release imported are recognised during and after the upgrade."""
+"""Across an upgrade, `secret import` recognises values that an earlier release imported."""
 
 from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V2, ReleaseCluster

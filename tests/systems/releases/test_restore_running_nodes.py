@@ -10,7 +10,9 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("release", [V1, V2], ids=str)
-def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release: Release) -> None:
+def test_old_agent_gets_no_updates_until_all_secret_versions_lost_in_a_restore_are_resolved(
+    release: Release,
+):
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, release, release)
         agent = site.add_agent(release)
@@ -41,7 +43,7 @@ def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release:
         assert agent.read("late", "key") == b"\xff only here"
 
 
-def test_agent_of_0_3_0_keeps_a_lost_version_while_its_other_files_update() -> None:
+def test_agent_of_0_3_0_keeps_a_secret_version_the_backup_lacks_while_other_files_update() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V3)

@@ -8,7 +8,7 @@ from tests.harness.release.releases import NEW, V2, V3, ReleaseCluster
 pytestmark = pytest.mark.needs_root
 
 
-def test_filter_unknown_to_an_old_agent_fails_only_that_service_and_keeps_its_files() -> None:
+def test_template_filter_unknown_to_an_old_agent_fails_only_the_service_that_uses_it() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         node, admin = site.add_agent(V2), site.admin
@@ -32,7 +32,7 @@ def test_filter_unknown_to_an_old_agent_fails_only_that_service_and_keeps_its_fi
         assert node.read("app", "env") == b"A='two' # shell"
 
 
-def test_field_filter_renders_only_on_new_agents_whatever_the_manager_version() -> None:
+def test_template_with_field_filter_needs_a_new_agent_but_not_a_new_manager() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, V3, NEW)
         new, old, admin = site.add_agent(NEW), site.add_agent(V3, "n2"), site.admin

@@ -1,4 +1,6 @@
-"""After a restore or quorum recovery, access rights from 0.2.0 stay suspended until admitted."""
+"""After a restore or quorum recovery, access rights created by release 0.2.0 stay suspended until
+an admin approves them again.
+"""
 
 import shutil
 
@@ -48,7 +50,10 @@ def enrol_alice(site: ReleaseCluster) -> None:
 
 
 def try_rights(admin: ReleaseShell) -> set[bool]:
-    """Try each access right, and return the set of outcomes. Also write the backup `newest`."""
+    """Try to use each access right, and return the set of outcomes (True if it worked).
+
+    As a side effect, this writes a backup file named `newest`.
+    """
     (admin.home / "newest").unlink(missing_ok=True)
     admin.ok("backup", "create", "newest")
     return {
@@ -115,7 +120,7 @@ def test_restored_access_rights_stay_suspended_under_every_release(releases: tup
         assert admin.json("backup", "rights", "ls") == []
 
 
-def test_quorum_recovery_suspends_rights_and_their_admission_works_in_0_2_0() -> None:
+def test_rights_reapproved_after_quorum_recovery_still_work_after_a_downgrade_to_0_2_0() -> None:
     with empty_cluster("etcd") as cluster:
         site = create_rights(cluster)
         admin, (survivor,) = site.admin, cluster.managers

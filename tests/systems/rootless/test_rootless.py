@@ -1,4 +1,4 @@
-"""The README's commands, typed unchanged by an ordinary user who has a rootless engine.
+"""Runs the README's commands unchanged, as an ordinary user with rootless Docker.
 
 The containers see a /proc/swaps with one device, as on most laptops.
 """

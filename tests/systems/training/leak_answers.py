@@ -189,7 +189,9 @@ def build_log_edit(expression: str) -> str:
 
 
 def build_mount_script(volume: str, options: str, read: str) -> str:
-    """Return commands that give both workloads a volume, and make `pay.py` evaluate `read`."""
+    """Return commands that mount `volume` in the exercise's two workloads, and make the sample
+    program `pay.py` get its key from the expression `read`.
+    """
     return f"""rm shop/secret.yaml; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
         sed -i '/envFrom/,$d' shop/deployment.yaml
         sed -i 's|os.environ."API_KEY".|{read}|' shop/pay.py

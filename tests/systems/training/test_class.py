@@ -65,7 +65,7 @@ class Room:
 
     @contextmanager
     def open_task(self, task: str, tab: Tab, *flags: str) -> Iterator[None]:
-        """Start a task, and open its page."""
+        """Start a lab exercise, and open its web page in the browser tab."""
         command = self.place.command("task", task, "--page", *flags)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         with subprocess.Popen(command, **pipes, text=True) as lab:
@@ -143,7 +143,7 @@ def test_offline_student_gets_no_solution_and_result_is_uploaded_later(room: Roo
     assert progress.missing.startswith("the third party still accepts a stolen key; ")
 
 
-def test_ctf_flag_is_hidden_only_on_a_terminal_after_the_board_got_the_result(room, tmp_path):
+def test_terminal_omits_the_ctf_flag_if_the_trainers_board_received_the_result(room, tmp_path):
     task = task_named("leaked-password")
 
     def enter(line: str) -> str:
@@ -171,7 +171,9 @@ def test_ctf_flag_is_hidden_only_on_a_terminal_after_the_board_got_the_result(ro
         terminal.close()
 
 
-def test_trainers_board_shows_a_students_progress_on_the_exercise_page(room: Room, tab: Tab):
+def test_students_actions_on_the_exercise_page_appear_on_the_trainers_progress_board(
+    room: Room, tab: Tab
+):
     task = task_named("never-revoked")
     with room.start_board("--no-solutions") as printed:
         room.join(printed, "alice")

@@ -1,6 +1,6 @@
 """The introductory lesson works with etcd but without root, as in a student's container.
 
-tests/systems/containers/test_lab_image.py types both lessons in the container itself.
+tests/systems/containers/test_lab_image.py runs the lessons in a real container.
 """
 
 import re
@@ -43,7 +43,7 @@ def student(programs: Path) -> Iterator[Account]:
 
 
 @pytest.mark.needs_root
-def test_students_setup_check_prints_four_ok_rows(student: Account) -> None:
+def test_students_setup_check_reports_four_results_as_ok(student: Account) -> None:
     _load, check = read_page_commands("teach-a-class#the-students-check")
     done = student.lab(*check.partition(" strongroom lab ")[2].split())
     assert done.returncode == DONE, done.stdout + done.stderr
@@ -52,7 +52,9 @@ def test_students_setup_check_prints_four_ok_rows(student: Account) -> None:
 
 
 @pytest.mark.needs_root
-def test_tour_without_root_covers_all_five_ideas_and_claims_no_isolation(student: Account) -> None:
+def test_unprivileged_tour_covers_every_topic_without_claiming_that_services_are_isolated(
+    student: Account,
+):
     with student.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
@@ -75,7 +77,9 @@ def test_exercise_is_solvable_without_root_and_warns_of_missing_isolation(studen
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("rights", ["root", "ordinary", "no user namespaces"])
-def test_command_suggested_after_the_move_it_exercise_works_for_any_file_name(programs, rights):
+def test_command_suggested_after_the_env_import_exercise_works_for_any_secret_file_name(
+    programs, rights
+):
     (command,) = re.findall(r"`(.*?)`", " ".join(task_named("move-it").lesson.split()))
     script = f"""
         strongroom secret import shop/.env
@@ -93,7 +97,7 @@ def test_command_suggested_after_the_move_it_exercise_works_for_any_file_name(pr
 
 
 @pytest.mark.needs_root
-def test_examples_of_the_handout_work(student: Account) -> None:
+def test_example_commands_in_the_student_handout_work(student: Account) -> None:
     script = "\n".join(re.findall(r"<dt><code>(.*?)</code>", HANDOUT.read_text()))
     for word, name in {"SECRET": "red-password", "SERVICE": "twitter", "NODE": "node2"}.items():
         script = script.replace(word, name)
@@ -104,7 +108,7 @@ def test_examples_of_the_handout_work(student: Account) -> None:
     assert "still a member" not in done.stdout
 
 
-def test_handout_prints_on_two_pages_of_a4_and_of_letter(tmp_path: Path) -> None:
+def test_student_handout_fits_two_pages_on_both_a4_and_letter_paper(tmp_path: Path) -> None:
     with chromium_tab(tmp_path / "profile") as tab:
         tab.open(HANDOUT.as_uri())
         tab.wait_for("document.readyState === 'complete' && !!document.querySelector('svg')")

@@ -33,7 +33,7 @@ SORTS = "absent_compare or watch_from_the_middle or largest_transactions"
 REQUEST = b"POST /raft HTTP/1.1\r\nHost: x\r\nX-Server-From: %x\r\nContent-Length: 0\r\n\r\n"
 
 
-def test_lab_passes_with_the_expected_partition_and_vote_results() -> None:
+def test_raftos_lab_passes_if_partition_and_vote_experiments_end_as_predicted() -> None:
     narrator = Narrator(io.StringIO())
     judge_split(narrator, SPLIT)
     judge_votes(narrator, VOTES)
@@ -170,6 +170,6 @@ def install_raftos() -> Library:
     return library
 
 
-async def test_raftos_votes_twice_in_a_term(tmp_path: Path) -> None:
+async def test_raftos_library_violates_raft_by_voting_twice_in_one_term(tmp_path: Path) -> None:
     seen = await raftos_votes(install_raftos().python, tmp_path)
     assert list(seen.values()) == [1, 2]

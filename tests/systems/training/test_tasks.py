@@ -1,4 +1,4 @@
-"""Each task of the lab is unsolved when it is set up, and solved by its solution."""
+"""Each lab exercise starts unsolved, and its reference solution solves it."""
 
 import signal
 import subprocess
@@ -121,7 +121,9 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
 def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(
     place: LabSandbox, kind, engine
 ):
-    """The script waits for a placement, a rollout and a rotation, so background jobs have run."""
+    """To be sure that background jobs have run, the test waits for a task placement, a rollout and
+    a rotation.
+    """
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
         strongroom secret create later --generate password
@@ -180,7 +182,9 @@ def test_leak_exercise_accepts_correct_fixes_and_rejects_incomplete_fixes(place,
 
 
 def test_exercise_accepts_steps_that_are_done_out_of_order(place: LabSandbox) -> None:
-    """Hints track progress without `check`, and no correct step counts as a failure."""
+    """Hints follow a student's progress even if the student never runs `check`, and a correct step
+    done out of order does not count as a failure.
+    """
     steal = leak_answers.steal_key("ci-log")
     steps = {
         f"{steal}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
@@ -209,7 +213,7 @@ def test_hints_skip_the_steps_that_are_done(place: LabSandbox) -> None:
     assert after.startswith("\nNo step needs a hint")
 
 
-def test_check_reports_an_unrevoked_key_only_once(place: LabSandbox) -> None:
+def test_exercise_check_reports_an_unrevoked_key_only_once(place: LabSandbox) -> None:
     output = run_task(place.command("task", "in-the-log"), "").stdout
     assert " ".join(output.split()).count("still accepts") == 1, output
 
@@ -230,7 +234,7 @@ def test_scripted_exercise_is_graded_on_its_final_state(
     assert (message in done.stdout) is (code == UNSOLVED)
 
 
-def test_task_without_its_scanner_says_how_to_install_it(place: LabSandbox) -> None:
+def test_exercise_says_how_to_install_a_missing_secret_scanner(place: LabSandbox) -> None:
     start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
     start += "runpy.run_module('strongroom', run_name='__main__')"
     words = place.command("task", "kubernetes-manifest")[2:]
@@ -240,14 +244,16 @@ def test_task_without_its_scanner_says_how_to_install_it(place: LabSandbox) -> N
     assert place.find_leftovers() == []
 
 
-def test_third_party_command_without_arguments_prints_its_usage(place: LabSandbox) -> None:
+def test_cli_of_the_mock_external_api_prints_its_usage_without_arguments(place: LabSandbox) -> None:
     done = run_task(place.command("task", TASKS[0].name), "third-party")
     assert done.stderr.startswith("usage: third-party issue FILE")
 
 
 @pytest.mark.needs_root
 def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: LabSandbox) -> None:
-    """The new cluster could fool the check: it has the same secret names, and no failing nodes."""
+    """A newly created cluster with the same secret names and no failing nodes could be mistaken for
+    a restored one.
+    """
     script = """
         strongroom init --engine etcd --admin-socket $LAB/m1/admin.sock --unlock-key-file new.key
         for secret in red-password blue-password twitter-credential
@@ -261,7 +267,7 @@ def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: LabSand
     assert "- this is not the cluster that was lost" in done.stdout
 
 
-def test_lab_task_refuses_a_missing_unknown_or_stopped_exercise(place: LabSandbox) -> None:
+def test_lab_task_command_refuses_a_missing_unknown_or_stopped_exercise(place: LabSandbox) -> None:
     down = run_to_completion(place.command("task", "--check"))
     unknown = run_to_completion(place.command("task", "nonsense"))
     nameless = run_to_completion(place.command("task"))

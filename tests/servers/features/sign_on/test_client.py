@@ -145,7 +145,9 @@ def test_provider_errors_are_reported_with_advice(
     assert ("again" in refused.value.message) == (response.get("error") == "login_required")
 
 
-def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
+def test_error_advises_retrying_only_if_the_identity_provider_is_unavailable(
+    provider: SigningProvider,
+):
     provider.response_overrides["/large"] = (200, bytes(MAX_RESPONSE_BYTES + 1))
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
@@ -159,14 +161,16 @@ def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
             assert ("again" in failed.value.message) == (message == "refused")
 
 
-def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:
+def test_configured_scopes_override_the_scopes_that_the_provider_advertises(
+    provider: SigningProvider,
+):
     provider.discovery_overrides = {"scopes_supported": ["email", "groups"]}
     client = build_client(provider)
     assert client.build_parameters()["scope"] == "openid email groups"
     assert replace(client, scopes=("roles", "openid")).build_parameters()["scope"] == "openid roles"
 
 
-def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
+def test_client_secret_is_sent_in_the_post_body_if_provider_lacks_basic_auth(
     provider: SigningProvider,
 ) -> None:
     provider.discovery_overrides = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}

@@ -71,7 +71,7 @@ def build_login_handler(authority: ClusterAuthority, name: str) -> Any:
 def test_only_first_login_needs_manager_address(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
-    """The first response is lost, so the command sends the same ID token and key again."""
+    """Also covers a lost login response, after which the command resends its ID token and key."""
     login = ("operator", "login", "--device")
     assert "--manager ADDRESS" in run(*login).err
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
@@ -104,7 +104,7 @@ def test_expired_sign_on_fails_with_advice_to_log_in(
     assert "strongroom operator login --context work" in done.err
 
 
-def test_login_does_not_overwrite_context_without_sign_on(
+def test_login_does_not_overwrite_a_cli_context_that_does_not_use_single_sign_on(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
     files.save(build_client_context(authority, ("127.0.0.1:1",)))

@@ -86,7 +86,9 @@ def test_id_token_yields_subject_name_and_groups() -> None:
         ({"groups": None, "_claim_names": {"groups": "src1"}}, "too many"),
     ],
 )
-def test_wrong_claims_are_refused_with_their_reason(claims: dict[str, Any], reason: str) -> None:
+def test_id_token_with_an_invalid_claim_is_refused_with_the_reason(
+    claims: dict[str, Any], reason: str
+):
     with pytest.raises(PermissionDenied, match=reason) as refused:
         read_token(sign_token(**claims))
     assert "again" not in refused.value.message
@@ -102,7 +104,7 @@ def test_wrong_claims_are_refused_with_their_reason(claims: dict[str, Any], reas
         (["RS256"], "not signed"),
     ],
 )
-def test_a_refused_algorithm_is_named(alg, message):
+def test_error_for_a_refused_signature_algorithm_states_the_algorithm(alg, message):
     header = urlsafe_b64encode(json.dumps({"alg": alg}).encode()).rstrip(b"=").decode()
     with pytest.raises(PermissionDenied, match=message) as refused:
         read_token(f"{header}.{sign_token().partition('.')[2]}")

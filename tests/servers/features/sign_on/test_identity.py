@@ -21,7 +21,7 @@ async def admit(cluster, name, subject=""):
     return (await cluster.sign_on.admit(cluster.context(), name, subject=subject)).body
 
 
-async def test_emails_with_colliding_names_get_distinct_stable_operators(cluster):
+async def test_emails_that_map_to_the_same_name_get_separate_operator_accounts(cluster):
     long = "x" * 70
     emails = ["a-b@example.org", "a+b@example.org", "a@b-example.org", "иван@example.org"]
     emails += ["пётр@example.org", f"{long}1@example.org", f"{long}2@example.org", "иван"]
@@ -51,7 +51,7 @@ async def test_emails_with_colliding_names_get_distinct_stable_operators(cluster
         (True, "Bob@example.org", True),
     ],
 )
-async def test_operator_moves_to_new_issuer_only_with_same_verified_email(
+async def test_user_keeps_operator_account_at_new_issuer_only_with_same_verified_email(
     cluster, monkeypatch, before, email, after
 ):
     await cluster.connect()
@@ -65,7 +65,7 @@ async def test_operator_moves_to_new_issuer_only_with_same_verified_email(
     assert await log_in_as(cluster, "1", email, email_verified=after) == BOB
 
 
-async def test_operator_admit_rebinds_operator_by_claim_or_subject(cluster):
+async def test_operator_admit_command_links_an_account_to_its_user_at_a_new_issuer(cluster):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.login("carol")
@@ -86,7 +86,7 @@ async def test_operator_admit_rebinds_operator_by_claim_or_subject(cluster):
     assert await log_in_as(cluster, "3", "caroline@example.com") == "carol-example.org"
 
 
-async def test_operator_without_stored_claim_needs_admission_at_new_issuer(cluster):
+async def test_account_without_a_stored_name_claim_needs_approval_after_an_issuer_change(cluster):
     await cluster.connect()
     for name in ("bob", "carol"):
         await cluster.login(name, email_verified=True)
@@ -113,7 +113,7 @@ async def test_removed_operator_cannot_log_in_at_new_issuer(cluster):
             await log_in_as(cluster, "2", "robert@example.org", email_verified=is_verified)
 
 
-async def test_users_keep_operators_when_new_client_id_changes_subjects(cluster):
+async def test_users_keep_their_accounts_when_a_new_client_id_changes_their_oidc_subjects(cluster):
     await cluster.connect()
     await cluster.login("bob", email_verified=True)
     await cluster.login("carol", oid="c")
@@ -128,7 +128,7 @@ async def test_users_keep_operators_when_new_client_id_changes_subjects(cluster)
     assert (await cluster.login("mallory", aud="new", oid="c"))["name"] == "mallory-example.org"
 
 
-async def test_advised_commands_return_duplicate_user_to_original_operator(cluster):
+async def test_suggested_commands_move_a_user_from_a_duplicate_account_to_the_original(cluster):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.change_issuer()
@@ -143,7 +143,7 @@ async def test_advised_commands_return_duplicate_user_to_original_operator(clust
     assert await log_in_as(cluster, "1", "robert@example.org") == BOB
 
 
-async def test_login_after_restore_reports_suspension_not_removal(cluster):
+async def test_login_after_a_restore_says_the_account_is_suspended_rather_than_removed(cluster):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.replace_operator(replace(cluster.get_operator(BOB), removed_at=NOT_ADMITTED))

@@ -66,7 +66,9 @@ async def test_userinfo_is_needed_only_for_what_the_id_token_lacks(cluster):
 
 
 @pytest.mark.threat("T-154")
-async def test_redeemed_code_certifies_only_bound_key_and_reveals_no_token(cluster):
+async def test_authorization_code_yields_a_certificate_only_for_the_key_that_began_the_login(
+    cluster,
+):
     await connect_with_secret(cluster)
     token, csr = cluster.issue_token("bob")
     cluster.provider.replies = [{"id_token": token, "access_token": "c4n4ry-access"}] * 2
@@ -89,7 +91,9 @@ async def test_redeemed_code_certifies_only_bound_key_and_reveals_no_token(clust
 
 @pytest.mark.threat("T-154")
 @pytest.mark.control("T-154", without="cluster/features/sign_on/logins.py::Logins._get")
-async def test_the_manager_calls_the_provider_only_as_the_settings_allow(cluster, monkeypatch):
+async def test_manager_refuses_login_flows_that_the_sign_on_settings_do_not_enable(
+    cluster, monkeypatch
+):
     cases, (token, csr) = cluster.sign_on.logins, cluster.issue_token("bob")
     start = DeviceLogin(csr=csr, code_challenge=VERIFIER)
     device_code = CodeLogin(csr=csr, code="d", code_verifier=VERIFIER)
@@ -111,7 +115,7 @@ async def test_the_manager_calls_the_provider_only_as_the_settings_allow(cluster
 
 
 @pytest.mark.threat("T-154")
-async def test_a_refusal_is_audited_and_does_not_quote_the_secret(cluster):
+async def test_login_refused_by_provider_is_audited_and_its_error_hides_the_client_secret(cluster):
     await connect_with_secret(cluster, device_codes=True)
     code = CodeLogin(csr=make_csr(new_key()), code="d", code_verifier=VERIFIER)
     cluster.provider.replies = [
@@ -128,7 +132,9 @@ async def test_a_refusal_is_audited_and_does_not_quote_the_secret(cluster):
 
 
 @pytest.mark.parametrize("in_form", [False, True])
-async def test_client_secret_in_form_also_applies_to_device_login(cluster, in_form):
+async def test_option_to_send_client_secret_in_post_body_also_applies_to_device_login(
+    cluster, in_form
+):
     await connect_with_secret(cluster, device_codes=True, client_secret_in_form=in_form)
     cluster.provider.replies = [{"device_code": "d"}, {"error": "authorization_pending"}]
     csr = make_csr(new_key())
@@ -139,6 +145,6 @@ async def test_client_secret_in_form_also_applies_to_device_login(cluster, in_fo
     assert cluster.sign_on.show(ADMIN).get("client_secret_in_form", False) == in_form
 
 
-async def test_client_secret_in_form_is_refused_without_client_secret(cluster):
+async def test_option_to_send_client_secret_in_post_body_requires_a_client_secret(cluster):
     with pytest.raises(InvalidRequest, match="add --client-secret-file"):
         await cluster.connect(client_secret_in_form=True)

@@ -83,7 +83,7 @@ async def test_id_token_is_single_use_but_identical_retry_succeeds(
 
 @pytest.mark.threat("T-105")
 @pytest.mark.control("T-105", without="cluster/features/sign_on/id_token.py::check_nonce")
-async def test_stolen_id_token_is_refused_with_another_key(
+async def test_stolen_id_token_cannot_get_a_certificate_for_the_thiefs_key(
     cluster: ProviderCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await cluster.connect()
@@ -121,7 +121,7 @@ async def test_login_with_forged_id_token_is_refused(
 async def test_user_with_same_name_cannot_take_over_existing_operator(
     cluster: ProviderCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An admin added the operator ada, whereas bob's own login created the operator bob."""
+    """Covers both an account that an admin added and an account that a login created."""
     await cluster.connect(name_claim="preferred_username")
     await cluster.login("bob", preferred_username="bob")
     for name, whose in (("Ada", "certificate of their own"), ("BOB", "another person")):
@@ -136,7 +136,9 @@ async def test_user_with_same_name_cannot_take_over_existing_operator(
 
 
 @pytest.mark.threat("T-107")
-async def test_removed_operator_cannot_log_in_until_admitted(cluster: ProviderCluster) -> None:
+async def test_removed_operator_cannot_log_in_until_an_admin_readmits_them(
+    cluster: ProviderCluster,
+):
     cases = cluster.parts.cases
     await cluster.connect()
     await cluster.login("bob")
@@ -253,7 +255,7 @@ async def test_provider_outage_fails_new_logins_but_keeps_existing_certificate(
         ({"client_secret": SecretText(b"two\nlines")}, "one line"),
     ],
 )
-async def test_wrong_settings_are_refused(
+async def test_invalid_single_sign_on_settings_are_refused(
     cluster: ProviderCluster, wrong: dict[str, Any], reason: str
 ) -> None:
     record = msgspec.structs.replace(cluster.provider.record(), **wrong)

@@ -22,7 +22,7 @@ def site(tmp_path, monkeypatch):
         yield provider, proxy, f"https://127.0.0.1:{find_free_ports(1)[0]}/keys"
 
 
-def test_a_provider_is_reached_through_the_proxy_unless_it_is_exempt(site, monkeypatch):
+def test_identity_provider_is_reached_through_https_proxy_unless_exempted(site, monkeypatch):
     provider, proxy, hidden = site
     web = Web(provider.authorities, Clock())
     assert web.get(hidden, dict)["keys"]
@@ -33,7 +33,7 @@ def test_a_provider_is_reached_through_the_proxy_unless_it_is_exempt(site, monke
     assert len(proxy.requests) == 1
 
 
-def test_the_certificate_is_verified_behind_the_proxy(site):
+def test_providers_tls_certificate_is_verified_when_connecting_through_a_proxy(site):
     provider, _, hidden = site
     with pytest.raises(Unavailable, match="HTTPS_PROXY: the certificate does not verify"):
         Web("", Clock()).get(hidden, dict)

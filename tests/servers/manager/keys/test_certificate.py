@@ -91,7 +91,7 @@ async def test_renewed_certificate_survives_a_restart(cluster: InitialisedCluste
     assert contents.root_key == cluster.founding.contents.root_key
 
 
-async def test_expired_certificate_is_renewed_at_the_start(cluster: InitialisedCluster) -> None:
+async def test_expired_certificate_is_renewed_when_the_manager_starts(cluster: InitialisedCluster):
     cluster.clock.advance(timedelta(days=200))
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
@@ -99,10 +99,10 @@ async def test_expired_certificate_is_renewed_at_the_start(cluster: InitialisedC
     assert leaf.not_valid_after_utc > cluster.clock.now()
 
 
-async def test_start_keeps_a_valid_certificate_while_the_store_cannot_be_written(
+async def test_manager_starts_with_its_existing_valid_certificate_if_the_store_is_unwritable(
     cluster: InitialisedCluster,
 ) -> None:
-    """A failure would end the process, and an operator would have to unlock it again."""
+    """If a failed renewal stopped the manager, an operator would have to unlock it again."""
     cluster.clock.advance(timedelta(days=80))
     await cluster.store.close()
     certificate = build_certificate(cluster)
@@ -111,7 +111,9 @@ async def test_start_keeps_a_valid_certificate_while_the_store_cannot_be_written
     assert get_served_context(certificate.api_context) is certificate.api_context.front
 
 
-async def test_certificate_that_cannot_be_recorded_is_not_used(cluster: InitialisedCluster) -> None:
+async def test_renewed_certificate_is_not_used_if_it_cannot_be_recorded_in_the_store(
+    cluster: InitialisedCluster,
+):
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     before = get_served_context(certificate.api_context)
@@ -165,7 +167,7 @@ async def test_ca_certificates_are_backdated_by_over_a_year(
         assert begins < cluster.clock.now() - timedelta(days=366)
 
 
-async def test_new_address_is_recorded_and_named_in_the_certificate(
+async def test_changed_manager_address_is_stored_and_included_in_its_certificate(
     cluster: InitialisedCluster,
 ) -> None:
     cluster.config = replace(cluster.config, advertise="m1.example")
@@ -199,7 +201,7 @@ async def test_manager_record_tracks_configured_unlock_method(cluster: Initialis
 
 
 async def start_ca_rotation(cluster: InitialisedCluster) -> None:
-    """Start the rotation of the control authority."""
+    """Start rotating the CA that issues the managers' certificates."""
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, "ada")
     admin = Principal(identity, str(identity), Role.ADMIN)
     context = RequestContext(admin, cluster.entropy.id(), "digest")
@@ -207,7 +209,7 @@ async def start_ca_rotation(cluster: InitialisedCluster) -> None:
 
 
 async def end_rotation_step(cluster: InitialisedCluster) -> None:
-    """Advance the rotation of the control CA by one step."""
+    """Advance the rotation of the CA that issues the managers' certificates by one step."""
     new = find_rotation(cluster.store.view, CONTROL)
     assert new is not None
     steps = next_steps(cluster.store.view, new, cluster.clock.now_s())
@@ -238,7 +240,7 @@ async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(
     )
 
 
-async def test_manager_that_was_off_during_a_rotation_renews_before_it_serves(
+async def test_manager_that_missed_a_ca_rotation_renews_its_certificate_before_serving(
     cluster: InitialisedCluster,
 ) -> None:
     await start_ca_rotation(cluster)

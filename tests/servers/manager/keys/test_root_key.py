@@ -62,7 +62,7 @@ DROPPING = 3
 async def start_manager(
     engine: Engine, seal: Path, key: UnlockKey, boot: str
 ) -> AsyncIterator[Manager]:
-    """Start a manager from its seal file."""
+    """Start a manager from its seal file, which holds its encrypted root key."""
     clock, entropy = ManualClock(), SeededEntropy(int.from_bytes(boot.encode()))
     contents, _ = open_seal_file(seal, key)
     wrapped = await load_wrapped_keyring(engine)
@@ -98,7 +98,7 @@ async def add_manager(
     name: str,
     state: ManagerState = ManagerState.ACTIVE,
 ) -> Path:
-    """Record another manager, and return its seal file."""
+    """Add a manager to the store; return its seal file, which holds its encrypted root key."""
     record = ManagerRecord(
         id=name, name=name, state=state, api_address="", join_address="",
         joined_at=0.0,
@@ -216,7 +216,7 @@ async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
         await create_and_open()
 
 
-async def test_rotation_uses_fresh_key_if_generating_manager_is_lost(
+async def test_rotation_generates_another_root_key_if_the_manager_with_the_new_key_is_lost(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """The rotation waits for offline and joining managers until they are removed."""
@@ -239,10 +239,12 @@ async def test_rotation_uses_fresh_key_if_generating_manager_is_lost(
     assert cluster.store.root_key not in (lost, cluster.founding.contents.root_key)
 
 
-async def test_seal_file_opens_store_during_back_to_back_rotations(
+async def test_managers_saved_root_key_still_opens_the_store_during_back_to_back_rotations(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The seal file is not rewritten at the end of the first rotation, as after a failed write."""
+    """Simulates a failed write: the seal file, which holds the manager's root key, is not updated
+    at the end of the first rotation.
+    """
     lab = BackupLab(cluster, tmp_path)
     only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     for _ in range(2):
@@ -257,10 +259,12 @@ async def test_seal_file_opens_store_during_back_to_back_rotations(
     assert len(cluster.store.view.root_keys) == 2
 
 
-async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
+async def test_root_key_can_be_rotated_again_at_once_after_removing_an_unlock_or_recovery_key(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """A repeat within an hour is normally ignored. A removal during a rotation counts too."""
+    """A second request to rotate the root key within an hour is normally ignored. Removing a key
+    lifts that limit, even if the removal happens during the first rotation.
+    """
     lab, unlock_keys = BackupLab(cluster, tmp_path), UnlockKeys(cluster.cases.requests)
     only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
 
@@ -279,7 +283,7 @@ async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
     assert await starts()
 
 
-async def test_only_admins_and_local_root_replace_the_root_key(
+async def test_only_admins_and_the_local_root_user_may_rotate_the_root_key(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     context = BackupLab(cluster, tmp_path).context()
@@ -295,7 +299,9 @@ async def test_only_admins_and_local_root_replace_the_root_key(
 async def test_restored_manager_finishes_rotation_that_was_in_progress(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The key that the rotation had generated was lost with the old managers."""
+    """The backup lacks the new root key of the unfinished rotation, which only the lost managers
+    had.
+    """
     lab = BackupLab(cluster, tmp_path)
     await lab.add_secret("db")
     await add_manager(cluster, tmp_path, "m2")
@@ -330,9 +336,10 @@ async def test_restored_manager_finishes_rotation_that_was_in_progress(
 
 
 async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
-    """Restart the manager, run the rotation until all records are resealed; return the root key.
+    """Restart the manager, continue its root key rotation until all records are re-encrypted, and
+    return the root key.
 
-    The remaining step trims the audit log, and has its own test.
+    The rotation's last step, trimming the audit log, is tested separately.
     """
     engine = await SqliteEngine.open(directory / "store.db", ManualClock())
     boot = str(len(list(directory.rglob("boot-*"))))

@@ -60,7 +60,9 @@ async def wait_until_unlocked(manager: Lifecycle) -> None:
 
 
 async def fetch_reported_source(manager: Lifecycle) -> tuple[str, str, bool]:
-    """Return the unlock method in the local and the cluster status, and whether `status` warns."""
+    """Return the unlock method as the manager's own status and the cluster's status report it, and
+    whether `status` warns about it.
+    """
     while "cluster" not in (status := await manager.status()):  # noqa: ASYNC110  # without an event
         await asyncio.sleep(0.01)
     cluster = status["cluster"]
@@ -103,7 +105,7 @@ async def test_operator_can_unlock_while_key_file_is_missing(
         assert await fetch_reported_source(manager) == ("file", "file", True)
 
 
-async def test_a_repeated_failure_is_logged_once(config: Config, tmp_path: Path) -> None:
+async def test_repeated_automatic_unlock_failure_is_logged_once(config: Config, tmp_path: Path):
     await init_and_stop(config)
     runs = tmp_path / "runs"
     command = write_script(tmp_path / "ask", f"echo >>{runs}", "exit 1")
@@ -178,7 +180,7 @@ async def test_systemd_credential_unlocks_manager(
         ("", KeySource.CREDENTIAL),
     ],
 )
-def test_key_source_is_detected_from_credential_header(
+def test_systemd_credential_header_shows_which_kind_of_key_encrypts_it(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sealed: str, source: KeySource
 ) -> None:
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))

@@ -77,10 +77,12 @@ async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: Initialis
     assert open_seal_file(path, BOB)[0] == cluster.founding.contents
 
 
-async def test_upgraded_cluster_lists_its_existing_unlock_key_as_first(
+async def test_unlock_key_from_before_an_upgrade_is_listed_under_a_default_name(
     cluster: InitialisedCluster,
 ) -> None:
-    """Release 0.1.0 stored only a verifier, so the entry is built from the key used to unlock."""
+    """Release 0.1.0 kept no list of unlock keys, only a verifier. So the manager builds the list's
+    entry from the key with which it was unlocked.
+    """
     (first,) = cluster.store.cluster.unlock_keys
     await set_unlock_keys(cluster.store)
     await build_follower(cluster).sync_keys()
@@ -95,7 +97,7 @@ async def test_upgraded_cluster_lists_its_existing_unlock_key_as_first(
 
 @asynccontextmanager
 async def reopen_manager(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFollower]:
-    """Open a manager's data again, as a start does."""
+    """Reopen a manager's data directory with `key`, as a restarting manager does."""
     clock, entropy = ManualClock(), SeededEntropy(1)
     contents, seal_key = open_seal_file(directory / "data" / "seal", key)
     engine = await SqliteEngine.open(directory / "store.db", clock)
@@ -126,7 +128,9 @@ async def restart_and_sync(directory: Path, key: UnlockKey) -> list[str]:
 
 
 def test_seal_file_opens_after_kill_between_any_two_writes(tmp_path: Path, seed: int) -> None:
-    """Either the old or the new key opens the file, and the next start finishes the change."""
+    """If a manager is killed while its unlock key is being replaced, the old or the new key must
+    still work. The next start finishes the replacement.
+    """
     origin = tmp_path / "origin"
     origin.mkdir()
 

@@ -1,4 +1,4 @@
-"""Admitting managers: the unlock key is checked first, and the secrets are encrypted to one key."""
+"""A joining manager must have the unlock key, and only it can decrypt the keys that it is sent."""
 
 import base64
 import hashlib
@@ -50,7 +50,7 @@ def replace_fields(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinR
 
 
 @pytest.mark.threat("T-23")
-async def test_join_secrets_open_only_with_joining_managers_key(
+async def test_secrets_in_a_join_reply_decrypt_only_with_the_joining_managers_key(
     cluster: InitialisedCluster,
 ) -> None:
     pair = hpke_keypair()
@@ -70,7 +70,7 @@ async def test_join_secrets_open_only_with_joining_managers_key(
 
 
 @pytest.mark.control("T-23", without="cluster/seal/aead.py::hpke_seal")
-async def test_without_encryption_join_reply_exposes_root_key(
+async def test_join_reply_would_expose_the_root_key_if_it_were_not_encrypted(
     cluster: InitialisedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     root_key = cluster.founding.contents.root_key.reveal()
@@ -123,10 +123,12 @@ async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(
     assert (await build_admission(cluster).admit(right, "127.0.0.2"))["sealed"]
 
 
-async def test_an_older_etcd_is_refused_before_the_token_is_used_up(
+async def test_manager_with_an_older_etcd_is_refused_before_its_join_token_is_used_up(
     cluster: InitialisedCluster,
 ) -> None:
-    """An older etcd would crash at every start, when the join token is already spent."""
+    """If the join were accepted, the older etcd would crash at every start, and the single-use join
+    token would be wasted.
+    """
     engine = cast("EtcdEngine", EngineReportingEtcd(cluster.started.engine, "3.5.16"))
     admits = replace(build_admission(cluster), engine=engine)
     request = await build_join_request(cluster, hpke_keypair().public_key)
@@ -141,7 +143,7 @@ async def test_only_managers_may_promote_etcd_member(cluster: InitialisedCluster
             await build_admission(cluster).promote(principal)
 
 
-async def test_sqlite_admits_no_second_manager(cluster: InitialisedCluster) -> None:
+async def test_second_manager_cannot_join_a_cluster_that_uses_sqlite(cluster: InitialisedCluster):
     alone, principal = NoAdmission(), build_admin(cluster)
     request = await build_join_request(cluster, hashlib.sha256(b"").digest())
     for refused in (alone.admit(request, "127.0.0.2"), alone.promote(principal)):
@@ -149,6 +151,6 @@ async def test_sqlite_admits_no_second_manager(cluster: InitialisedCluster) -> N
             await refused
 
 
-def test_printed_join_secrets_are_redacted() -> None:
+def test_secrets_of_a_join_reply_are_redacted_when_printed() -> None:
     secrets = JoinSecrets(b"root-key-canary", b"", b"engine-key-canary", "c")
     assert "canary" not in repr(secrets)

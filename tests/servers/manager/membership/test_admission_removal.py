@@ -1,4 +1,4 @@
-"""Removing managers from a real engine with three members."""
+"""Tests removing managers from a real etcd cluster of three members."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -28,7 +28,7 @@ ELSEWHERE = "127.0.0.9:1"
 
 @dataclass
 class ThreeMembers:
-    """Three engine members, two of them with an open store."""
+    """Three etcd members, two of which have a manager's encrypted store open on top."""
 
     members: list[RunningMember]
     stores: list[SealedStore]
@@ -61,7 +61,7 @@ class ThreeMembers:
         await self.stores[0].commit(Write((step,)))
 
     async def fetch_addresses(self) -> set[str]:
-        """Return the peer addresses of the engine's members."""
+        """Return the peer addresses of the etcd members."""
         members = await self.members[0].engine.membership.members()
         return {member.peer_address for member in members}
 
@@ -89,7 +89,9 @@ async def three(tmp_path: Path, seed: int) -> AsyncIterator[ThreeMembers]:
             await store.close()
 
 
-async def test_dead_and_running_members_are_removed(three: ThreeMembers) -> None:
+async def test_removing_a_manager_removes_its_etcd_member_whether_dead_or_running(
+    three: ThreeMembers,
+):
     """A manager does not remove itself; another one does. An interrupted removal is finished."""
     await three.members[2].kill()
     # The manager that removed this one's member crashed before it updated the record.
@@ -110,7 +112,7 @@ async def test_dead_and_running_members_are_removed(three: ThreeMembers) -> None
         await three.stores[0].barrier()
 
 
-async def test_removing_abandoned_join_keeps_active_member_at_same_address(
+async def test_removing_a_half_joined_manager_keeps_an_active_etcd_member_at_the_same_address(
     three: ThreeMembers,
 ) -> None:
     await three.write_record("given-up", ManagerState.REMOVING, three.address(3))

@@ -109,10 +109,12 @@ def test_valid_join_response_delivers_root_key(tmp_path: Path, seed: int) -> Non
 
 @pytest.mark.threat("T-08")
 @pytest.mark.parametrize("identity", [f"{TRUST_DOMAIN}/node/one", "other.test/manager/one"])
-def test_token_is_sent_only_to_managers_of_the_cluster(
+def test_join_token_is_sent_only_to_managers_of_the_cluster(
     tmp_path: Path, seed: int, identity: str
 ) -> None:
-    """The certificate is valid and for a server, but does not name a manager of this cluster."""
+    """An impostor must not get the join token by presenting a valid server certificate that belongs
+    to no manager of this cluster.
+    """
     manager = FakeManager(ClusterAuthority())
     manager.identity = f"spiffe://{identity}"
     with pytest.raises(PermissionDenied):
@@ -136,7 +138,9 @@ class LaggingJoiner(Joiner):
 async def test_join_and_init_fail_early_if_etcd_keeps_crashing(
     tmp_path: Path, seed: int, clock: ManualClock
 ) -> None:
-    """Both commands would keep waiting for an etcd that is only slow."""
+    """`join` and `init` keep waiting for a slow etcd, so they must tell a crashing etcd from a slow
+    one.
+    """
     config = replace(create_config(tmp_path), etcd=write_broken_etcd(tmp_path))
     entropy = SeededEntropy(seed)
     admitted = request_join_with(
@@ -168,7 +172,7 @@ def write_broken_etcd(directory: Path) -> Path:
     return program
 
 
-def test_repeating_completed_join_advises_unlock(tmp_path: Path, seed: int) -> None:
+def test_repeating_a_completed_join_suggests_the_unlock_command(tmp_path: Path, seed: int) -> None:
     manager = FakeManager(ClusterAuthority())
     joiner = Joiner(create_config(tmp_path), SeededEntropy(seed), ETCD)
     joiner.complete(request_join_with(joiner, manager, seed))
@@ -177,11 +181,12 @@ def test_repeating_completed_join_advises_unlock(tmp_path: Path, seed: int) -> N
 
 
 @pytest.mark.parametrize("admitted", [False, True])
-def test_refused_token_advises_unlock_only_after_earlier_admission(
+def test_join_token_refusal_suggests_unlock_only_if_the_manager_was_accepted_earlier(
     tmp_path: Path, seed: int, admitted: bool
 ) -> None:
-    """After the last step the cluster refuses the token, but the joining manager may have been
-    killed before it recorded that it is complete."""
+    """A manager may be killed after joining but before recording its success. The cluster then
+    refuses its used token, although the manager only needs to be unlocked.
+    """
     manager = FakeManager(ClusterAuthority())
     joiner = Joiner(create_config(tmp_path), SeededEntropy(seed), ETCD)
     if admitted:
@@ -203,7 +208,7 @@ def test_refused_token_advises_unlock_only_after_earlier_admission(
         {"certificate_chain": [{"of": "another release"}]},
     ],
 )
-def test_malformed_join_response_advises_matching_release(
+def test_error_for_a_malformed_join_response_advises_running_the_same_release(
     tmp_path: Path, seed: int, changed: dict[str, object]
 ) -> None:
     manager = FakeManager(ClusterAuthority())

@@ -113,7 +113,7 @@ def _build_statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
 
 
 async def _trim(cases: UseCases, directory: Path) -> str:
-    """Export the audit, and return the name of the file."""
+    """Move the audit records from the store to an export file, and return the file's name."""
     store, clock = cases.requests.store, cases.requests.clock
     entry = AuditEntry(at=clock.now_s(), caller="test", action="trim", resource="", allowed=True)
     trim = AuditTrim(store, clock, Entropy(), directory, cases.manager_id)
@@ -245,7 +245,7 @@ async def test_old_keys_open_neither_restored_store_nor_its_backups(
 
 
 @pytest.mark.control("T-133", without="cluster/manager/recovery/new_authorities.py::RekeyedBackup")
-async def test_plain_restore_retains_the_stolen_authorities(
+async def test_restore_without_new_authorities_flag_keeps_the_stolen_cas(
     old: OldCluster, config: Config
 ) -> None:
     stolen = [
@@ -267,7 +267,7 @@ async def test_plain_restore_retains_the_stolen_authorities(
     assert await count_retained(new_authorities=False) == 3
 
 
-async def test_old_unlock_key_is_refused_as_the_new_one(config: Config) -> None:
+async def test_restore_with_new_cas_refuses_to_reuse_the_old_unlock_key(config: Config) -> None:
     async with run_manager(config) as manager:
         await manager.receive_backup(0, CONTENT)
         with pytest.raises(InvalidRequest, match="need a new unlock key"):
@@ -277,7 +277,7 @@ async def test_old_unlock_key_is_refused_as_the_new_one(config: Config) -> None:
     assert not config.seal_file.exists()
 
 
-async def test_secret_stays_marked_exposed_until_it_has_new_value(
+async def test_secret_stays_flagged_as_compromised_until_it_gets_a_new_value(
     old: OldCluster, config: Config
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
@@ -297,7 +297,7 @@ async def test_secret_stays_marked_exposed_until_it_has_new_value(
         assert await rotate(b"fresh again") == ""
 
 
-async def test_value_of_unfinished_rotation_is_marked_exposed(
+async def test_pending_value_of_an_unfinished_rotation_is_flagged_as_compromised(
     old: OldCluster, config: Config
 ) -> None:
     store = old.lab.founded.store
@@ -319,7 +319,9 @@ async def test_value_of_unfinished_rotation_is_marked_exposed(
 async def test_audit_detects_missing_record_after_keys_are_replaced(
     old: OldCluster, config: Config
 ) -> None:
-    """Audit records from before the restore refer to records by their old engine keys."""
+    """Replacing the encryption keys also changes each record's database key. Older audit entries
+    still use the old database keys, and must be matched to the records anyway.
+    """
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
         record_id = value_id(SecretId(_get_secret(new.store, "db").id), VersionNumber(1))
         key = new.store.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
@@ -378,7 +380,7 @@ async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> li
 @pytest.mark.control(
     "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
 )
-async def test_without_cutoff_check_stolen_key_signs_valid_checkpoint(
+async def test_stolen_key_could_forge_an_audit_checkpoint_if_old_keys_had_no_cutoff(
     old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
@@ -391,7 +393,7 @@ async def test_without_cutoff_check_stolen_key_signs_valid_checkpoint(
 
 
 @pytest.mark.parametrize("names", [["v1"], ["v2_whole", "v2"]], ids=["whole", "increment"])
-async def test_new_authorities_upgrade_old_backup_to_newest_format(
+async def test_restore_with_new_cas_upgrades_an_old_backup_to_the_newest_store_format(
     config: Config, names: list[str]
 ) -> None:
     key = json.loads((VECTORS / f"backup_{names[-1]}.json").read_text())["unlock_key"]

@@ -90,7 +90,9 @@ def _read_value(manager: Lifecycle) -> bytes:
 
 @pytest.mark.threat("T-52")
 async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: TwoManagers) -> None:
-    """The survivor starts a new incarnation, by which a returning member notices the recovery."""
+    """Recovery gives the cluster a new incarnation id. A manager that returns later sees from this
+    id that the cluster was recovered without it.
+    """
     async with run_manager(two.survivor) as manager:
         await _unlock_alone(manager, two)
         waiting = asyncio.create_task(_unlock(manager, two))  # another client, without --detach
@@ -170,7 +172,7 @@ async def test_failed_recovery_leaves_manager_waiting_for_quorum(two: TwoManager
 
 
 async def _fetch_unreachable(manager: Lifecycle) -> str:
-    """Return the unreachable voters, once the restarted engine knows them."""
+    """Return the unreachable etcd voters, once the manager's restarted etcd has identified them."""
     async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
@@ -179,8 +181,10 @@ async def _fetch_unreachable(manager: Lifecycle) -> str:
                 await asyncio.sleep(0.05)
 
 
-async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: TwoManagers) -> None:
-    """The process ends after each step in turn, and the recovery is repeated."""
+async def test_recovery_interrupted_at_any_step_leaves_either_the_old_or_the_new_state(
+    two: TwoManagers,
+):
+    """Simulates a crash after each step of quorum recovery, and then retries the recovery."""
     place = RecoveryDirectory(two.survivor)
     request = RecoverRequest(data_may_be_lost=True, await_admission=True)
     step, ended = 0, False
@@ -206,7 +210,7 @@ async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: T
         assert {path.name for path in two.survivor.engine_dir.iterdir()} == {"member"}
 
 
-async def test_recovery_is_refused_without_consent_or_etcd_cluster(tmp_path: Path) -> None:
+async def test_quorum_recovery_requires_confirmation_and_an_etcd_cluster(tmp_path: Path) -> None:
     config = replace(create_manager_config(tmp_path, "m1"), etcd=None)
     async with run_manager(config) as manager:
         with pytest.raises(InvalidRequest):
@@ -249,7 +253,7 @@ def _prepare_recovery(base: Path, *others: str) -> Recovery:
 
 @asynccontextmanager
 async def _listen_as_members(count: int) -> AsyncIterator[list[str]]:
-    """Yield `count` addresses that accept connections, as those of members do."""
+    """Yield `count` addresses that accept connections, to imitate running etcd members."""
     ports = find_free_ports(count)
     servers = [await asyncio.start_server(lambda _, w: w.close(), "127.0.0.1", p) for p in ports]
     try:
@@ -319,7 +323,9 @@ def _list_engine_files(place: RecoveryDirectory) -> set[str]:
     return {path.name for path in place.config.engine_dir.iterdir()}
 
 
-def test_changing_recovery_copy_leaves_original_data_intact(place: RecoveryDirectory) -> None:
+def test_changing_the_data_copied_for_a_recovery_leaves_the_original_intact(
+    place: RecoveryDirectory,
+):
     place.begin()
     (place.survivor / "member" / "db").write_text("changed by who read it")
     assert _read_data(place) == "old"
@@ -337,7 +343,7 @@ def test_clean_up_deletes_uncommitted_recovery(
 
 
 def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
-    """Do the file operations of `decide` and `clean_up`, yielding wherever a crash is possible."""
+    """Do the file operations that commit a quorum recovery, yielding at each crash point."""
     _write_data(place.recovered, "new")
     place.decide()
     yield
@@ -355,7 +361,9 @@ def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
 def test_clean_up_finishes_committed_recovery_after_any_crash(
     place: RecoveryDirectory, crash: int
 ) -> None:
-    """An old SQLite file is removed too, because its tombstone names the old etcd cluster."""
+    """Cleanup also deletes an SQLite file left by a migration to etcd, because that file points to
+    the etcd cluster that the recovery replaced.
+    """
     (place.config.engine_dir / SQLITE_FILE).write_text("a tombstone")
     steps = _commit_stepwise(place)
     for _ in range(crash + 1):
@@ -369,7 +377,7 @@ def test_clean_up_finishes_committed_recovery_after_any_crash(
 
 @pytest.mark.parametrize("left", ["survivor", "recovered"])
 def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, left: str) -> None:
-    """The leftover would block the recovery's next step, so an operator must remove it."""
+    """A leftover path would block quorum recovery, so the operator must be told to remove it."""
     stubborn = place.config.engine_dir / left
     stubborn.write_text("no directory")
     with pytest.raises(Unavailable, match=str(stubborn)):
@@ -379,15 +387,19 @@ def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, l
     assert _list_engine_files(place) == {"member"}
 
 
-def test_incomplete_copy_never_replaces_missing_data(place: RecoveryDirectory) -> None:
-    """A copy is used only once the recovery is committed. Until then, missing data stay missing."""
+def test_incomplete_recovery_copy_is_not_used_even_if_the_original_data_is_missing(
+    place: RecoveryDirectory,
+):
+    """Quorum recovery works on a copy of etcd's data, which may be used only after the recovery
+    commits.
+    """
     _write_data(place.recovered, "half")
     shutil.rmtree(place.member)
     place.clean_up()
     assert not place.member.exists()
 
 
-def test_small_disk_is_reported_before_anything_is_copied(
+def test_lack_of_disk_space_is_reported_before_recovery_copies_any_data(
     place: RecoveryDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place.require_space()
@@ -399,7 +411,7 @@ def test_small_disk_is_reported_before_anything_is_copied(
         place.require_space()
 
 
-def test_clean_up_without_engine_directory_does_nothing(place: RecoveryDirectory) -> None:
+def test_recovery_cleanup_does_nothing_without_an_etcd_data_directory(place: RecoveryDirectory):
     shutil.rmtree(place.config.engine_dir)
     place.clean_up()
     assert not place.config.engine_dir.exists()

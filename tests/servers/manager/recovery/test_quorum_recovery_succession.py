@@ -30,7 +30,7 @@ OLD, NEW = "a1", "b2"
 
 
 class WithoutQuorum:
-    """An engine without a quorum."""
+    """A fake storage engine that has lost its quorum."""
 
     async def barrier(self) -> None:
         """Raise NoQuorum."""
@@ -87,7 +87,7 @@ class Peers:
         return head.encode() + body
 
     def build_engine(self) -> StartedEngine:
-        """Return the first manager's engine; its etcd process does not run."""
+        """Return the first manager's etcd storage engine, without starting an etcd process."""
         settings = MemberSettings(
             name="m1",
             program=Path("/nonexistent"),
@@ -135,7 +135,9 @@ async def five(tmp_path: Path, seed: int) -> AsyncIterator[Peers]:
 async def test_recovery_is_refused_if_another_manager_already_recovered(
     five: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the check, two clusters would continue from the same data."""
+    """If two managers each recovered the quorum, two separate clusters would continue from the same
+    data.
+    """
     await five.listen(five.addresses[1], NEW)
     with pytest.raises(PermissionDenied, match="recovered without this manager"):
         await inspect_loss(five.config(), five.build_engine())
@@ -159,7 +161,9 @@ async def test_recovery_is_allowed_if_reachable_peer_has_same_cluster_id(five: P
 
 
 async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -> None:
-    """The manager must not serve before the check, as the cluster may have been recovered."""
+    """Before it serves, a manager must compare its etcd cluster id with its peers', because the
+    cluster may have been recovered without it.
+    """
     await five.listen(five.addresses[1], NEW)
     five.requests_to_drop = 2
     with pytest.raises(PermissionDenied):

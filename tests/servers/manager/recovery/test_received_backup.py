@@ -46,7 +46,7 @@ async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Ba
 
 
 async def restore_files(life: Lifecycle, lab: BackupLab, engine: str, *paths: Path) -> None:
-    """Send files and restore them, as the command does."""
+    """Upload backup files to a manager and restore them, as `backup restore` does."""
     contents = [path.read_bytes() for path in paths]
     size = RestoreSize(engine, sum(map(len, contents)))
     for number, content in enumerate(contents):
@@ -56,7 +56,7 @@ async def restore_files(life: Lifecycle, lab: BackupLab, engine: str, *paths: Pa
     )
 
 
-async def test_restore_brings_back_audit_exports_of_backup_and_increments(
+async def test_restore_brings_back_audit_exports_from_full_and_incremental_backups(
     lab: BackupLab, config: Config
 ) -> None:
     await lab.add_secret("first")
@@ -103,7 +103,9 @@ async def test_restart_keeps_audit_exports_only_if_restore_had_finished(
 async def test_restore_refuses_path_traversal_in_audit_export_name(
     lab: BackupLab, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An attacker with a backup and its key can craft another backup that the same key opens."""
+    """File names in a backup cannot be trusted, because anyone with the backup's key can forge a
+    backup.
+    """
     await lab.trim_audit()
     write = backup_file.BackupWriter.export
 
@@ -122,7 +124,7 @@ async def test_restore_refuses_path_traversal_in_audit_export_name(
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-async def test_restore_works_with_the_space_that_its_refusal_names(
+async def test_restore_succeeds_with_the_disk_space_that_its_error_message_asked_for(
     lab: BackupLab, config: Config, tmp_path: Path, engine: str
 ) -> None:
     for number in range(3):

@@ -91,7 +91,9 @@ async def test_restore_keeps_secrets_but_no_old_certificates_or_tokens(config: C
 async def test_node_certificate_from_backup_is_refused_after_restore(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node may have been evicted since the backup. The refusal does not make its agent wipe."""
+    """A node's old certificate cannot be trusted, because the node may have been evicted after the
+    backup. The refused node still keeps its secret files.
+    """
 
     async def node_in(name: str, port: Config) -> tuple[Lifecycle, NodeRecord]:
         async with run_manager(replace(port, name=name)) as manager:
@@ -145,7 +147,7 @@ async def test_backup_can_be_restored_onto_etcd(config: Config) -> None:
 async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The process ends after each step in turn, and cleans nothing up."""
+    """Simulates a manager crash, with no cleanup, after each step of a restore."""
     dying = False
 
     def unless_dying(remove: Callable[[Any], None]) -> Callable[[Any], None]:
@@ -182,7 +184,9 @@ async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
 
 
 def restore_until_killed(config: Config, write: int) -> bool:
-    """Restore in a child that is killed before write number `write`; return whether it was."""
+    """Restore in a child process, and kill it before write number `write`. Return False if it
+    finished first.
+    """
 
     async def run() -> None:
         manager = Lifecycle(config, Clock(), Entropy())

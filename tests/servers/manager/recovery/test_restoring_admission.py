@@ -69,7 +69,9 @@ def get_node_record(lab: BackupLab) -> NodeRecord:
 
 
 @pytest.mark.threat("T-85")
-async def test_node_is_admitted_with_the_certificate_that_it_presents(lab: BackupLab) -> None:
+async def test_readmitting_a_node_after_a_restore_trusts_the_certificate_it_presented(
+    lab: BackupLab,
+):
     node, enrolment, view = (
         await create_restored_node(lab),
         lab.founded.cases.enrolment,
@@ -92,7 +94,9 @@ async def test_node_is_admitted_with_the_certificate_that_it_presents(lab: Backu
 
 
 @pytest.mark.threat("T-85")
-async def test_node_admit_is_refused_if_two_certificates_claim_node(lab: BackupLab) -> None:
+async def test_node_is_not_readmitted_if_two_different_certificates_claim_its_identity(
+    lab: BackupLab,
+):
     """The manager cannot tell the real node from a thief who has an older certificate."""
     node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     node.call(enrolment)
@@ -102,7 +106,9 @@ async def test_node_admit_is_refused_if_two_certificates_claim_node(lab: BackupL
     assert get_node_record(lab).serials == ()
 
 
-async def test_node_whose_certificate_expired_returns_once_admitted(lab: BackupLab) -> None:
+async def test_node_with_an_expired_certificate_can_reconnect_after_being_readmitted(
+    lab: BackupLab,
+):
     node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     csr = make_csr(new_key())
     signature = sign_return_request(node.key, csr)
@@ -139,7 +145,9 @@ async def test_node_whose_certificate_expired_too_long_ago_is_not_admitted(lab: 
     await enrolment.admit_node(lab.context(), "n1")
 
 
-async def test_node_admit_waits_one_reconnect_period_to_detect_clones(lab: BackupLab) -> None:
+async def test_readmitting_a_node_waits_one_reconnect_interval_to_detect_cloned_nodes(
+    lab: BackupLab,
+):
     node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     waiting = asyncio.create_task(enrolment.wait_for_call(lab.context().principal, "n1", 60.0))
     await asyncio.sleep(0)

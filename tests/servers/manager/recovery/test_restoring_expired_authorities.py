@@ -1,4 +1,4 @@
-"""After ten years the intermediates have expired, and both the store and its backups still open."""
+"""A store and its backups still open after ten years, when the intermediate CAs have expired."""
 
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -38,7 +38,7 @@ def build_request_for(lab: BackupLab):
 
 
 @pytest.mark.parametrize("days", [3_655])
-async def test_unlock_and_restore_renew_expired_intermediates_under_same_root(
+async def test_unlock_and_restore_renew_expired_intermediate_cas_under_the_same_root_ca(
     lab: BackupLab, config
 ) -> None:
     await lab.add_secret("db", b"one")
@@ -57,7 +57,9 @@ async def test_unlock_and_restore_renew_expired_intermediates_under_same_root(
 
 
 @pytest.mark.parametrize("days", [7_305])
-async def test_restore_with_expired_root_advises_new_authorities(lab: BackupLab, config) -> None:
+async def test_restore_with_an_expired_root_ca_suggests_the_new_authorities_flag(
+    lab: BackupLab, config
+):
     async with run_manager(config) as manager:
         await upload_backup(manager, (await lab.create()).read_bytes())
         with pytest.raises(Conflict, match=r"root CA .* has expired.* --new-authorities"):

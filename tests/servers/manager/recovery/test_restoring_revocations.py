@@ -31,7 +31,10 @@ from tests.unit.backup.lab import ADA, BackupLab
 
 
 async def leave_revocation_pending(lab: BackupLab) -> None:
-    """Rotate `db` while its hook fails to revoke, cancel the rotation, and retain no old value."""
+    """Leave the old password of the secret `db` waiting to be revoked.
+
+    Its rotation hook fails to revoke it, the rotation is cancelled, and no old version is retained.
+    """
     cluster, party = lab.founded, CredentialIssuer(refuses={HookAction.RETIRE})
     scheduled = Scheduled(cluster.cases.requests, cluster.entropy, party)
     await lab.add_secret("db", b"leaked")
@@ -49,7 +52,9 @@ async def leave_revocation_pending(lab: BackupLab) -> None:
     ]
 
 
-async def test_restored_cluster_runs_pending_revocation(lab: BackupLab, tmp_path: Path) -> None:
+async def test_restored_cluster_revokes_a_password_whose_revocation_was_pending_at_backup(
+    lab: BackupLab, tmp_path: Path
+):
     await leave_revocation_pending(lab)
     hooks, call = tmp_path / "hooks", tmp_path / "call.json"
     hooks.mkdir(mode=0o700)

@@ -47,7 +47,9 @@ GIVE_NONE_ALONE = {
 
 
 def test_every_record_kind_is_classified_as_granting_access_or_not():
-    """A new kind that gives access needs a place in `waiting_rights` and in `leftovers`."""
+    """A restore must not revive access that was withdrawn. So each new kind of record that grants
+    access must be handled in `waiting_rights` and `leftovers`.
+    """
     assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
 
 
@@ -98,7 +100,9 @@ async def test_restore_of_format_1_backup_replaces_root_key(config, tmp_path):
         assert OpenBackup.open(await create_backup(manager, tmp_path / "new"), key)
 
 
-async def test_new_authorities_discard_suspended_unlock_keys_of_format_2(config, tmp_path):
+async def test_restore_with_new_cas_discards_suspended_unlock_keys_of_an_old_format_backup(
+    config, tmp_path
+):
     def with_new_authorities(unlock_key):
         fields = vars(build_request(unlock_key=unlock_key))
         return RestoreRequest(

@@ -24,7 +24,9 @@ __all__ = ["config"]
 
 async def test_restore_preserves_progress_of_large_rollout(config, tmp_path, monkeypatch):
     async def no_round(*_):
-        """The duty would find that these tasks do not exist."""
+        """Do nothing, in place of the background job that would notice the rollout's tasks are
+        fake.
+        """
 
     monkeypatch.setattr("strongroom.cluster.control.duties.rollouts.RolloutDuty.round", no_round)
     rollout = RolloutRecord(

@@ -1,4 +1,4 @@
-"""The findings of `status`, and which of them each caller may see."""
+"""Tests the problems that `status` reports, and which of them each caller may see."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -72,13 +72,13 @@ async def cluster(
 async def fetch_findings(
     cluster: InitialisedCluster, provider: Path | None = None
 ) -> dict[str, str]:
-    """Return the findings, as reason -> level."""
+    """Return the problems that `status` reports, as a mapping from message to severity."""
     shown: Any = await build_status(cluster, provider).summary()
     return {finding["why"]: finding["level"] for finding in shown["findings"]}
 
 
 async def fetch_unhealthy(cluster: InitialisedCluster, principal: Principal) -> list[str]:
-    """Return the unhealthy findings that an operator gets."""
+    """Return the problems of severity "unhealthy" that `status` reports to `principal`."""
     shown: Any = await build_status(cluster).read(principal)
     return [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
 
@@ -98,7 +98,7 @@ async def test_status_warns_of_single_manager(cluster: InitialisedCluster) -> No
     assert "`strongroom store migrate --to etcd`" in why
 
 
-async def test_status_warns_of_two_managers_and_reports_one_down(
+async def test_status_warns_of_a_two_manager_cluster_and_reports_a_manager_that_is_down(
     cluster: InitialisedCluster,
 ) -> None:
     await write_records(cluster, build_manager("m2"))
@@ -159,7 +159,7 @@ async def test_status_shows_unlock_method_of_each_manager(cluster: InitialisedCl
     assert {why.split()[0] for why in weak} == {"m1", "m4"}
 
 
-async def test_status_reports_node_that_saw_later_cluster_incarnation(
+async def test_status_reports_a_node_that_has_seen_a_later_restore_or_recovery_of_the_cluster(
     cluster: InitialisedCluster,
 ) -> None:
     await write_records(cluster, build_node_record("n1"))
@@ -172,7 +172,7 @@ async def test_status_reports_node_that_saw_later_cluster_incarnation(
     assert why.startswith(f"n1 obeyed a later incarnation of this cluster, {obeyed}; ")
 
 
-async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(
+async def test_after_a_restore_status_reports_nodes_as_waiting_to_be_readmitted(
     cluster: InitialisedCluster,
 ) -> None:
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
@@ -186,7 +186,7 @@ async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(
     assert "n1" not in "".join(await fetch_unhealthy(cluster, RED))
 
 
-async def test_after_new_authorities_status_advises_node_trust_not_admit(
+async def test_status_suggests_the_node_trust_command_after_a_restore_with_new_cas(
     cluster: InitialisedCluster,
 ) -> None:
     stored = cluster.store.view.cluster[CLUSTER_ID]
@@ -226,13 +226,15 @@ async def test_nodes_are_counted_and_their_faults_reported(
     assert len([why for why in found if "weakly protected" in why]) == 1
 
 
-async def test_integrity_fault_is_unhealthy(cluster: InitialisedCluster) -> None:
+async def test_status_is_unhealthy_after_a_failed_store_integrity_check(
+    cluster: InitialisedCluster,
+):
     cluster.store.view.report_fault(Kind.ROLLOUT, "a record cannot be opened")
     found = await fetch_findings(cluster)
     assert any("rollout" in why and level == "unhealthy" for why, level in found.items())
 
 
-async def test_paused_rollout_is_named_only_to_authorised_callers(
+async def test_only_authorised_callers_see_the_name_of_a_paused_rollout(
     cluster: InitialisedCluster,
 ) -> None:
     running = RolloutRecord(
@@ -301,7 +303,7 @@ async def test_status_reports_unwritable_store(cluster: InitialisedCluster) -> N
         ),
     ],
 )  # fmt: skip
-async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
+async def test_team_sees_the_name_of_its_failing_service_while_others_see_only_a_count(
     cluster: InitialisedCluster, reported: dict[str, Any], named: str, counted: str, failing: int
 ) -> None:
     await write_records(cluster, build_node_record("n1"))
@@ -346,10 +348,12 @@ async def test_status_is_refused_to_anonymous_caller(cluster: InitialisedCluster
             await ask(anonymous)
 
 
-async def test_services_without_their_tasks_are_unhealthy_with_the_reason(
+async def test_status_reports_a_service_with_missing_tasks_as_unhealthy_and_says_why(
     cluster: InitialisedCluster,
 ) -> None:
-    """Operators see the names of services that they may read. Local root sees only a count."""
+    """Operators see the names of services that they may read. The manager's root user sees only a
+    count.
+    """
     for name, team, replicas in (("web", "red", 1), ("db", "blue", None)):
         spec = ServiceSpec(replicas=replicas, labels={"team": team})
         record = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
@@ -374,7 +378,9 @@ async def test_services_without_their_tasks_are_unhealthy_with_the_reason(
     ]
 
 
-async def test_service_lacks_tasks_when_its_node_is_down(cluster: InitialisedCluster) -> None:
+async def test_status_reports_missing_tasks_for_a_service_whose_node_is_down(
+    cluster: InitialisedCluster,
+):
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
     task = TaskRecord(
         id=task_id(ServiceId("web"), NodeId("n1")),
@@ -389,7 +395,7 @@ async def test_service_lacks_tasks_when_its_node_is_down(cluster: InitialisedClu
     assert any("lack tasks: 1" in why for why in await fetch_findings(cluster))
 
 
-async def test_secrets_exposed_by_eviction_are_named_only_to_authorised_callers(
+async def test_only_authorised_callers_see_which_secrets_an_evicted_node_had(
     cluster: InitialisedCluster,
 ) -> None:
     whole = build_secret_record("whole", 1)
@@ -417,7 +423,9 @@ async def test_secrets_exposed_by_eviction_are_named_only_to_authorised_callers(
 async def test_expiring_versions_are_shown_only_to_authorised_callers(
     cluster: InitialisedCluster,
 ) -> None:
-    """Warnings start seven days before expiry. Deployers see their own secrets, local root none."""
+    """`status` warns seven days before a secret expires. A deployer sees warnings for their own
+    secrets; the root user of the manager's machine sees none.
+    """
     secrets, clock = cluster.cases.secrets, cluster.clock
     admin = RequestContext(Principal(None, "ada", Role.ADMIN), "a" * 26, "d")
     for number, (name, days, labels) in enumerate(
@@ -450,7 +458,7 @@ async def test_expiring_versions_are_shown_only_to_authorised_callers(
 
 @pytest.mark.threat("T-67")
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.ADMIN])
-async def test_status_cost_does_not_grow_with_foreign_or_non_expiring_secrets(
+async def test_status_cost_does_not_grow_with_secrets_that_are_inaccessible_or_never_expire(
     cluster: InitialisedCluster, role: Role
 ) -> None:
     labels = {"team": "red"} if role is Role.DEPLOYER else {}
@@ -469,10 +477,10 @@ async def test_status_cost_does_not_grow_with_foreign_or_non_expiring_secrets(
     assert many - few < 100
 
 
-async def test_status_reports_manager_address_that_differs_from_record(
+async def test_status_reports_a_manager_whose_address_differs_from_its_stored_address(
     cluster: InitialisedCluster,
 ) -> None:
-    """Agents and operators would still connect to the manager's old address."""
+    """A mismatch matters because agents and operators still connect to the stored address."""
     assert not any("look for it" in why for why in await fetch_findings(cluster))
     cluster.config = replace(cluster.config, advertise="m1.example")
     (why,) = [why for why in await fetch_findings(cluster) if "look for it" in why]
@@ -507,7 +515,7 @@ async def test_findings_list_only_objects_that_caller_may_see(cluster: Initialis
 async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(
     cluster: InitialisedCluster,
 ) -> None:
-    """No generated value is suggested for a secret that was set by hand."""
+    """Also checks that `status` never suggests a random value for a manually set secret."""
     kept = build_secret_record("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
     await write_records(cluster, msgspec.structs.replace(kept, versions=(stolen,)))

@@ -1,4 +1,4 @@
-"""The progress messages while a manager waits for its keyring, also if its engine cannot start."""
+"""Tests the progress messages of a manager that waits for etcd, also if etcd cannot start."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -33,8 +33,10 @@ async def collect_progress(member: RunningMember, ends: str) -> list[str]:
     return steps
 
 
-async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
-    """The message points to etcd's log and the manual, but only after repeated crashes."""
+async def test_damaged_etcd_data_is_reported(member: RunningMember) -> None:
+    """After etcd has crashed repeatedly, the progress message points to etcd's log and to the
+    manual.
+    """
     await member.member.stop()
     settings = member.member.settings
     (wal,) = (settings.data_dir / "member" / "wal").glob("*.wal")
@@ -53,13 +55,13 @@ async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
     assert "crc mismatch" in settings.log_path.read_text()
 
 
-async def test_engine_that_stopped_once_is_not_reported_as_damaged(member: RunningMember) -> None:
+async def test_etcd_that_stopped_only_once_is_not_reported_as_damaged(member: RunningMember):
     await member.kill()
     assert set(await collect_progress(member, "engine")) == {"waiting for the engine"}
     assert not member.member.keeps_failing
 
 
-async def test_quorum_progress_never_counts_more_managers_than_needed(
+async def test_waiting_for_quorum_message_never_counts_more_managers_than_a_quorum_needs(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def all_three(_started: StartedEngine) -> tuple[int, int]:

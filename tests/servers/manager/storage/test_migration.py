@@ -40,7 +40,9 @@ async def unlock_manager(manager: Lifecycle, key: str) -> None:
             pass
 
 
-async def test_store_moves_and_stays_on_etcd_after_a_restart(config: Config) -> None:
+async def test_store_migrates_from_sqlite_to_etcd_and_still_uses_etcd_after_a_restart(
+    config: Config,
+):
     async with init_on_sqlite(config) as (manager, key):
         before = manager.serving().store.incarnation
         messages = await migrate(manager)
@@ -62,8 +64,8 @@ async def test_store_moves_and_stays_on_etcd_after_a_restart(config: Config) -> 
         assert manager.serving().store.view.faults == ()
 
 
-async def test_interruption_at_every_step_leaves_one_whole_store(config: Config) -> None:
-    """The process ends after each step in turn, without cleaning up."""
+async def test_migration_interrupted_at_any_step_leaves_one_complete_store(config: Config) -> None:
+    """Simulates a manager crash, with no cleanup, after each step of the migration."""
     async with init_on_sqlite(config) as (manager, key):
         pass
     step = 0
@@ -96,7 +98,9 @@ async def _abort_migration(manager: Lifecycle) -> None:
     await manager._changes.background.stop()
 
 
-async def test_unwritable_directory_leaves_sqlite_serving(config: Config) -> None:
+async def test_manager_keeps_serving_from_sqlite_if_migration_cannot_write_its_directory(
+    config: Config,
+):
     async with init_on_sqlite(config) as (manager, _):
         (config.engine_dir / MEMBER_DIR).touch()  # not a directory
         with pytest.raises(Unavailable, match="see the manager's log"):
@@ -129,7 +133,7 @@ def _occupy_port(address: Address) -> socket.socket:
     return taken
 
 
-async def test_missing_etcd_is_reported_before_anything_stops(config: Config) -> None:
+async def test_missing_etcd_is_reported_before_migration_interrupts_the_manager(config: Config):
     none = replace(config, etcd=config.data_dir / "no-etcd")
     async with init_on_sqlite(none) as (manager, _):
         serving = manager.serving()
@@ -139,7 +143,9 @@ async def test_missing_etcd_is_reported_before_anything_stops(config: Config) ->
 
 
 @pytest.mark.threat("T-51")
-async def test_unlock_refuses_etcd_cluster_other_than_migration_target(config: Config) -> None:
+async def test_unlock_refuses_an_etcd_cluster_other_than_the_one_the_store_migrated_to(
+    config: Config,
+):
     async with init_on_sqlite(config) as (manager, key):
         await migrate(manager)
     path = config.engine_dir / SQLITE_FILE
@@ -153,7 +159,7 @@ async def test_unlock_refuses_etcd_cluster_other_than_migration_target(config: C
             await unlock_manager(manager, key)
 
 
-def test_data_of_both_engines_without_a_migration_are_refused(config: Config) -> None:
+def test_manager_refuses_having_both_sqlite_and_etcd_data_unless_it_migrated(config: Config):
     config.engine_dir.mkdir()
     (config.engine_dir / SQLITE_FILE).touch()
     clean_up_migration(config)

@@ -41,7 +41,7 @@ def provide_space(disk: Path, refusal: Conflict) -> None:
     resize_disk(disk, used // MIB + 2 + needed)
 
 
-async def test_migration_succeeds_with_disk_space_that_its_refusal_names(
+async def test_migration_succeeds_with_the_disk_space_that_its_error_message_asked_for(
     config: Config, disk: Path
 ) -> None:
     async with init_on_sqlite(replace(config, data_dir=disk)) as (manager, _key):
@@ -54,7 +54,7 @@ async def test_migration_succeeds_with_disk_space_that_its_refusal_names(
         assert read_engine_and_value(manager) == ("etcd", b"kept")
 
 
-async def test_backup_and_quorum_recovery_succeed_with_requested_disk_space(
+async def test_backup_and_quorum_recovery_succeed_with_the_disk_space_their_errors_asked_for(
     two: TwoManagers, disk: Path
 ) -> None:
     resize_disk(disk, 200)
