@@ -1,7 +1,7 @@
 """The desired state of the node under test: some secrets, and two services that use them.
 
-This state is converted to assignments for the agent, and to expected files for the model. An edit
-that a real manager would refuse is ignored, so any subset of a test's steps can be replayed.
+This state determines both what the agent is sent, and which files the test expects. An edit that a
+real manager would refuse is ignored, so that any subset of a test's steps can be replayed.
 """
 
 from collections.abc import Iterator

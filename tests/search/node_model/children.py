@@ -1,4 +1,4 @@
-"""Forked processes that respond over a pipe, and end with their parent."""
+"""Helpers that fork child processes, which serve requests over a pipe and exit with the parent."""
 
 import os
 import signal

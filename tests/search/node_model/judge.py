@@ -1,4 +1,4 @@
-"""Reads every secret file and socket as each test account, and checks this against the model."""
+"""Checks that each test user can read the secret files and sockets that the model predicts."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -60,10 +60,11 @@ def _judge_readable(
 
 
 def _explain(node: Node, place: Place, name: str, text: str, is_current: bool) -> str:
-    """Return why a readable file should not exist, as a code such as "lapsed-readable".
+    """Classify a secret file that is readable but should not be; return a violation code.
 
-    `name` and `text` are the file's name and content. `is_current` says whether the file was found
-    in the current generation of `place`.
+    For example, "lapsed-readable" means that the file's lease has expired. `name` and `text` are
+    the file's name and content, and `place` is its mount or volume. `is_current` is true if the
+    file was found among the newest set of files there.
     """
     model = place.model
     ended = [file for file in model.ended if (file.target, file.content) == (name, text)]
@@ -91,10 +92,11 @@ def _judge_required(place: Place, account: str, texts: Mapping[str, str]) -> Ite
 
 
 def _judge_marker(node: Node, place: Place) -> Iterator[Violation]:
-    """Check the marker `..incomplete`, which stops programs from starting without a file.
+    """Check that the marker file `..incomplete` exists in `place` when a secret file is missing.
 
-    The model cannot always know whether a file was erased, so this compares the marker with the
-    files that exist. A new file that a failed update could not add needs no marker.
+    The marker stops programs from starting. It is compared with the real files, because the model
+    cannot always know whether a file was erased. No marker is needed if the missing file is new,
+    and a failed update could not add it.
     """
     files = node.catalogue.list_files(place.service)
     names = {path.name for path in place.path.glob("..data/*")}

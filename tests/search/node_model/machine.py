@@ -127,8 +127,8 @@ class NodeMachine(stateful.RuleBasedStateMachine):
     def _change_and_disturb(self, service: str, *repair: str) -> None:
         """Make a random change to `service`, and then cause a random event such as an outage.
 
-        If the caller has created a problem, such as a full tmpfs, `repair` has the steps that fix
-        it. They usually run at the end, but are sometimes skipped at random.
+        The caller may already have injected a fault, such as a full tmpfs. `repair` lists the steps
+        that undo that fault. These steps run last, but are sometimes skipped at random.
         """
         if self._pick(True, False, False, False):
             self._hold_file(service)

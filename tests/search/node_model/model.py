@@ -107,8 +107,9 @@ class Model:
         The new files need not exist until `update` is called. But secrets that the service no
         longer uses must disappear at once. Changed lease durations also apply at once.
 
-        For a volume, `in_mount` names the secrets that its service's mount may still have. An
-        outdated volume can have a secret that was swapped in the mount, and so is not detached.
+        `in_mount` matters only for a Docker volume, which is a copy of the service's mount and can
+        lag behind it. It names the secrets that the mount may still have. The volume may keep those
+        too.
         """
         staying = {file.source for file in self.list_current() if _is_continued(file, files)}
         staying.update(in_mount)
@@ -165,7 +166,7 @@ class Model:
                 self._release(file)
 
     def restart(self, now_s: float) -> None:
-        """Record an agent's restart, after which replaced files may stay for another minute."""
+        """Record an agent restart, after which old file versions may stay for another minute."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
         self._offer_swapped_leases(unless=self.list_current())
 
@@ -195,17 +196,21 @@ class Model:
                 self._end(file, "replaced")
 
     def follow_mount(self, mount: "Model") -> None:
-        """Forbid this volume's files whose secrets the service's `mount` may no longer have."""
+        """Update this model of a volume, which is a copy of the service's `mount`.
+
+        A secret that must be gone from `mount` must be gone from the volume too.
+        """
         sources = mount.list_sources()
         for file in list(self.allowed):
             if any(part.source not in sources for part in file.inserts or (file,)):
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:
-        """Add the lease durations of the new `files` to the possibilities in `self.leases`.
+        """Record in `self.leases` the lease durations that the agent might use, given `files`.
 
         The agent might apply a new file's duration to every file of the same secret. It might also
-        apply it to an old file with the same name, but only to shorten that file's lease.
+        apply that duration to an old file with the same name, if this shortens the old file's
+        lease.
         """
         for file in files:
             self.leases.setdefault(file.reference, set())
@@ -214,13 +219,13 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """Allow replaced files to return to the lease durations that they had before.
+        """Record that old versions of files might expire by their original lease durations again.
 
-        A replaced file stays readable for a minute, so it still needs a lease. While the service
-        uses the same secret, that secret's current lease applies. Afterwards, the old duration
-        might apply again.
+        An old version stays readable for a minute after an update. While the service still uses its
+        secret, the secret's current lease duration applies. Otherwise the agent may fall back to
+        the original duration.
 
-        `unless` has the files that the service uses now. Their secrets are skipped.
+        `unless` lists the files that the service still uses; their secrets are skipped.
         """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {

@@ -85,8 +85,8 @@ class Node:
         """Return whether the agent may be unable to update the mount or volume `place`.
 
         A volume is copied from its service's mount, so a problem that blocks the mount, such as a
-        full tmpfs, also blocks the volume. A suspended agent cannot retry, so only the time up to
-        its last turn counts.
+        full tmpfs, also blocks the volume. The result is for the time when the agent last ran,
+        because a suspended agent cannot retry.
         """
         mount = self.places[place.service]
         if place is not mount and (mount.is_unreadable or place.is_hindered(self._last_turn_s)):

@@ -23,7 +23,7 @@ RETRY_S: Final = 15 + TICK_S
 
 class Story:
     def __init__(self, cleanup: ExitStack, kinds: Collection[str]) -> None:
-        """Start a new node for the story.
+        """Start a new node on which to execute a sequence of test steps.
 
         `kinds` lists the kinds of violation to report. An agent that hangs or fails unexpectedly is
         always reported.

@@ -122,9 +122,9 @@ class Churn:
     ) -> float:
         """Return the longest time that an agent took to acknowledge a rotation, in seconds.
 
-        `started_s` is the Unix time of the request. `taken` says how long each agent took from
-        then. `rollout` is the id of the rotation's rollout, if any. Time spent waiting for earlier
-        groups of that rollout is not counted.
+        The rotation was requested at the Unix time `started_s`, and `taken` has each agent's
+        latency since then. If the agents were updated in groups, `rollout` is the id of that staged
+        rollout. The time that an agent waited for its group's turn is then subtracted.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
         released_s = {target["node"]: _parse_time(target["released_at"]) for target in shown}
@@ -157,7 +157,7 @@ class Churn:
         )
 
     def _drain(self) -> None:
-        """Drain a random node, after activating the previously drained node."""
+        """Drain a random node of its tasks, after reactivating the node that was drained before."""
         self._undrain()
         self._drained = self._draw.choice(self._fleet.running)
         self._set_availability(self._drained, "drain")
@@ -176,7 +176,7 @@ class Churn:
 
 
 def build_global_draft() -> dict[str, Any]:
-    """Return the spec of a global service whose rollouts update `GROUP` nodes at a time."""
+    """Return the spec of a service that runs on all nodes, and updates `GROUP` nodes at a time."""
     return {
         "name": EVERYWHERE,
         "uid": EVERYWHERE_UID,

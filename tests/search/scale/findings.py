@@ -95,8 +95,9 @@ class Findings:
 def find_memory_leaks(samples: Sequence[Sample], rotations: Sequence[RotationTiming]) -> list[str]:
     """Check the manager and the simulator for memory leaks; return a message for each leak.
 
-    A leak is growth from the middle third of `samples` to the last third. The memory for the
-    receipts of `rotations` is not counted. A run that is too short to judge gives no messages.
+    A leak is growth from the middle third of `samples` to the last third. The manager keeps a
+    record of each delivery in `rotations`, so the memory for those records is not counted. A run
+    that is too short to judge gives no messages.
     """
     if len(samples) < 9 or samples[-1].at_s - samples[0].at_s < LONG_ENOUGH_S:
         return []
@@ -112,9 +113,10 @@ def find_memory_leaks(samples: Sequence[Sample], rotations: Sequence[RotationTim
 
 
 def subtract_receipts_kb(sample: Sample, rotations: Sequence[RotationTiming]) -> int:
-    """Return the manager's memory use in `sample`, excluding what its receipts need.
+    """Return the manager's memory use in `sample`, minus the memory for delivery receipts.
 
-    Every rotation before the sample is assumed to have added one receipt per agent reached.
+    A receipt records that one agent got one secret version. Each of the `rotations` before the
+    sample is assumed to have added one receipt for every agent that it reached.
     """
     receipts = sum(rotated.agents for rotated in rotations if rotated.at_s < sample.at_s)
     return sample.manager_kb - receipts * RECEIPT_KB

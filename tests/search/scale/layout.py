@@ -86,7 +86,7 @@ class Layout:
         """A manager's memory use when as many managers are down as the cluster can tolerate.
 
         This is the worst case, because the remaining managers serve all agents. The estimate
-        assumes that each node has one task and one receipt.
+        assumes one task and one record of a secret delivery per node.
         """
         costs = self.costs
         each_kb = costs.node_kb + 2 * costs.record_kb + costs.receipt_kb
@@ -117,7 +117,7 @@ class Layout:
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """The size of the receipts for delivering one secret version to every node.
+        """The space needed to record the delivery of one secret version to every node.
 
         The result is (megabytes in the store, megabytes in each manager's memory).
         """

@@ -34,7 +34,7 @@ def test_continuous_memory_growth_of_manager_is_reported_as_leak() -> None:
     assert "the manager's memory grew" in fault
 
 
-def test_memory_growth_is_tolerated_only_if_new_receipts_explain_it() -> None:
+def test_memory_growth_is_tolerated_only_if_new_delivery_records_account_for_it() -> None:
     taken = build_samples(*range(100_000, 190_000, 10_000))
     between = [(earlier.at_s + later.at_s) / 2 for earlier, later in pairwise(taken)]
     explained = [RotationTiming(at_s, "db", 1, 5_000, 1.0, 1.0, 0.1, 0.1) for at_s in between]
@@ -62,7 +62,7 @@ def test_late_rotation_is_reported_with_secret_version_and_delay() -> None:
     assert "6.00 s" in fault
 
 
-def test_agent_delay_counts_from_request_or_from_start_of_its_rollout_group() -> None:
+def test_agent_delay_excludes_time_spent_waiting_for_earlier_rollout_groups() -> None:
     acked = {"first": 12.0, "second": 19.0}
     assert compute_delay_s(acked, {"first": 9.5, "second": 16.0}, 9.0) == 3.0
     assert compute_delay_s(acked, {"first": 2.0, "second": 16.0}, 9.0) == 3.0
@@ -89,7 +89,7 @@ def test_missing_extra_or_outdated_file_is_reported_without_its_value(
     assert "new" not in fault
 
 
-def test_file_check_accepts_correct_files_and_truncates_long_fault_list() -> None:
+def test_find_wrong_files_reports_only_differences_and_truncates_a_long_report() -> None:
     wanted = {(f"a{n}", "web"): {"db": b"new"} for n in range(20)}
     assert find_wrong_files(wanted, wanted) == []
     assert find_wrong_files(wanted, {})[-1] == "and 15 more like it"

@@ -101,7 +101,7 @@ def test_each_simulated_agent_is_a_separate_ready_node(
     assert len({nodes[name]["id"] for name in fleet.names}) == len(fleet.names)
 
 
-def test_rotation_reaches_every_agent_and_latencies_count_from_its_start(
+def test_rotation_reaches_every_simulated_agent_and_each_latency_is_measured(
     cluster: RunningCluster, fleet: SimulatedFleet
 ) -> None:
     started_s = time.monotonic()
@@ -115,7 +115,9 @@ def test_rotation_reaches_every_agent_and_latencies_count_from_its_start(
     assert all(fleet.read(name, SERVICE) == {SECRET: b"second"} for name in fleet.names)
 
 
-def test_wait_applied_timeout_names_agent_that_lacks_the_version(fleet: SimulatedFleet) -> None:
+def test_timeout_of_wait_applied_reports_which_agent_lacks_the_secret_version(
+    fleet: SimulatedFleet,
+):
     with pytest.raises(AssertionError, match=fleet.names[0]):
         fleet.wait_applied(SECRET, 10_000, since_s=time.monotonic(), timeout_s=0.1)
 
@@ -148,7 +150,7 @@ def test_agents_reconnect_and_sync_after_their_connections_are_aborted(
     )
 
 
-def test_fleet_spread_over_two_processes_joins_gets_rotation_and_reconnects(
+def test_agents_simulated_in_two_processes_receive_a_rotated_secret_and_reconnect(
     cluster: RunningCluster,
 ) -> None:
     with SpreadFleet(cluster, processes=2, prefix="spread") as fleet:
@@ -171,7 +173,7 @@ def test_each_simulated_agent_has_certificate_with_distinct_node_id(fleet: Simul
     assert len({parse_node_id(credential) for credential in credentials}) == len(fleet.names)
 
 
-def test_remove_abandoned_deletes_only_directories_of_dead_fleet_processes(tmp_path: Path) -> None:
+def test_cleanup_deletes_only_directories_left_by_dead_simulator_processes(tmp_path: Path) -> None:
     ended = subprocess.Popen(["true"])
     ended.wait()
     left = tmp_path / f"{PREFIX}{ended.pid}-abc"

@@ -1,4 +1,4 @@
-"""The sizing estimates follow from the unit costs, and the published table is up to date."""
+"""Tests the estimates of a large cluster's memory and CPU needs, and their table in the manual."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from tests.search.scale.layout import NODES, PAGE, SECRETS, SECTION, Layout, Uni
 NOTHING = UnitCosts(0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
-def test_sizing_assigns_all_agents_to_managers_while_a_minority_is_down() -> None:
+def test_sizing_estimate_spreads_all_agents_over_the_managers_that_are_still_up() -> None:
     for managers in (1, 3, 5):
         layout = Layout(10_000, managers, 0)
         for down in range(layout.lost + 1):

@@ -252,7 +252,7 @@ class SimulatedStage(Stage):
 
 @contextlib.contextmanager
 def new_stage(seed: int) -> Iterator[SimulatedStage]:
-    """Yield a ready cluster, with five managers for every third seed and three otherwise."""
+    """Yield a simulated cluster with three managers, or with five for every third seed."""
     calls = itertools.count()
 
     def draw_bytes(size: int) -> bytes:

@@ -1,4 +1,7 @@
-"""`make stories`: copies the product, sets up a fake clock, and starts the story runner."""
+"""The entry point of `make stories`, which runs random operator actions on a real cluster.
+
+It first copies the code under test, and sets up a fake clock.
+"""
 
 import contextlib
 import os

@@ -218,9 +218,9 @@ def prune(story: Story, secret: str, by: str) -> None:
 
 
 def add_waiting_secrets(story: Story, count: str) -> None:
-    """Create `count` unused secrets, each with a hook and an overlap of one day.
+    """Create `count` unused secrets whose first rotation stays unfinished throughout the test.
 
-    The long overlap leaves their first rotations unfinished for the rest of the test.
+    Each has a rotation hook, and keeps its old password valid for a day after a rotation.
     """
     require(len(story.seen.secrets) < 12)
     for _ in range(int(count)):
@@ -231,17 +231,17 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 
 
 def _require_delivered(story: Story, secret: Secret) -> None:
-    """Skip the step if the current value of `secret` might not have reached a node yet.
+    """Skip this test step if the current value of `secret` might not have reached a node yet.
 
-    The model learns a generated value only from a node's file, and an outage can prevent that. So
-    during a node's outage, the step runs only if the value is known and no rotation is in progress.
+    The test learns a generated value only by reading it from a node's file. So while a node is
+    unreachable, the step runs only if the value is already known and no rotation is in progress.
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
 def _is_overtaken(secret: Secret, output: str) -> bool:
-    """Return whether a command failed only because a queued rotation overtook it.
+    """Return whether a command failed only because another rotation replaced the value it set.
 
     A manual change to `secret` lets a queued rotation start. That rotation can replace the new
     value while the command is still waiting for the nodes. `output` is the command's stderr.
@@ -270,13 +270,13 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
-    """Check that `secret` really has a new value on the nodes, after a command said so.
+    """Check that the nodes have a new value of `secret`, after a command reported success.
 
-    No reachable node may still have the old value, except in a pinned file. If all of the secret's
-    nodes are unreachable, the command should not have reported success.
+    No reachable node may still have the old value, unless a service is pinned to that version. If
+    all of the secret's nodes are unreachable, reporting success is itself an error.
 
-    A rollback is an exception, because an unreachable node might still have the restored value.
-    Pass that value as `earlier`.
+    After a rollback, pass the restored value as `earlier`. An unreachable node might still have
+    that value, in which case success is correct.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
@@ -294,10 +294,10 @@ def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -
 
 
 def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
-    """Pin a version of `secret` in an extra service of `team`, creating the service if needed.
+    """Make a service of `team` use one fixed version of `secret`; create the service if needed.
 
-    `version` is "primary" or "previous". The value "none" removes the pin. If `by` is "admin", the
-    admin runs the command. Otherwise a member of `team` does.
+    `version` is "primary" (the current version), "previous", or "none" to remove the pin. If `by`
+    is "admin", the admin runs the command. Otherwise a member of `team` does.
     """
     model, modelled = story.model, story.model.secrets[secret]
     name, node = PINNING_SERVICES[team]
@@ -355,10 +355,10 @@ def toggle_unhealthy_service(story: Story) -> None:
 
 
 def evict(story: Story, node: str) -> None:
-    """Run `node evict --rotate`, and check that its report is honest.
+    """Run `node evict --rotate`, and check that it rotated the secrets that `node` had.
 
-    If the command succeeds, the node's secret values must be useless to a thief. Secrets that the
-    report lists as "must be rotated" are exempt.
+    If the command succeeds, values stolen from the node must no longer work. The exceptions are
+    secrets that the command's output lists as "must be rotated".
     """
     model = story.model
     _require_spare(story, node)

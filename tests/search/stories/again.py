@@ -22,9 +22,9 @@ from tests.search.stories.story import Wait
 def judge(wait: Wait) -> list[Violation]:
     """Repeat the checks of one test step on its saved observations; return the violations.
 
-    After each step, the test polls the cluster until it matches the model. `wait` holds those
-    observations. A permanent violation counts in any of them. Other violations count only in the
-    last.
+    After each step, the test polls the cluster until it matches the model. `wait` holds the result
+    of each poll. Violations that waiting can cure count only in the last poll. All others count in
+    any poll.
     """
     violations = []
     for saved in wait.comparisons:

@@ -17,9 +17,9 @@ _LEASE_OVER_S: Final = 32
 
 
 def toggle_lease(story: Story, secret: str, seconds: str) -> None:
-    """Create the global service `LEASED`, or remove it if it exists.
+    """Create a service that uses `secret` with a lease of `seconds`, or remove it if it exists.
 
-    The service uses `secret` with a lease. `seconds` is the length of that lease.
+    The service runs on every node, and its name is in `LEASED`.
     """
     model = story.model
     if LEASED in model.services:
@@ -42,7 +42,7 @@ def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
 
     - A manager's name selects that manager.
     - A node's name selects the manager to which the node is connected.
-    - "duties" selects the manager that runs the duties.
+    - "duties" selects the manager that runs the background jobs.
     """
     stage, failed = story.stage, story.model.outages.managers
     name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)

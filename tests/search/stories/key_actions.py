@@ -108,9 +108,9 @@ def _read_node_roots(story: Story) -> dict[str, str]:
 
 
 def _wait_for_rotation(story: Story, role: str) -> bool:
-    """Wait for the rotation of the CA `role`, and return whether it finished.
+    """Wait for the rotation of the CA selected by `role`, and return whether it finished.
 
-    Returns False if the rotation is blocked by nodes that have not been admitted after a restore.
+    Returns False if the rotation is blocked by nodes that still need `node admit` after a restore.
     """
     stage, awaited = story.stage, story.model.awaited
 

@@ -134,22 +134,28 @@ class Secret:
         } | self.unmanaged
 
     def overlap_may_run(self, now: float) -> bool:
-        """Return whether the overlap of any rotation by hook may still be running at `now`."""
+        """Return whether any old password might still be in its overlap period at `now`.
+
+        The overlap is the time for which a rotation hook leaves the old password valid.
+        """
         return any(version.owed and now < version.ends_at for version in self.versions.values())
 
     def overlap_must_run(self, now: float) -> bool:
-        """Return whether the latest rotation's overlap is certainly still running at `now`."""
+        """Return whether the last replaced password is certainly still in its overlap at `now`.
+
+        The overlap is the time for which an old password stays valid after a rotation.
+        """
         left = self.versions.get(self.before or 0)
         return left is not None and left.owed and now < left.valid_until
 
     def replace_primary(
         self, number: int, overlaps: list[float | None], earliest: float, latest: float
     ) -> Version:
-        """Make version `number` primary, and return the version that was primary before.
+        """Make version `number` the secret's current version, and return the version it replaces.
 
-        The exact time of the change is unknown, but lies between `earliest` and `latest`. The
-        overlap can be uncertain too, so `overlaps` lists its possible lengths in seconds. None
-        stands for the secret's default.
+        The change happened at some time between `earliest` and `latest`. `overlaps` lists the
+        possible numbers of seconds for which the old version stays valid. In that list, None stands
+        for the secret's default.
         """
         left = self.versions[self.primary]
         lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
@@ -189,9 +195,9 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that the overlaps of the secret's old versions are allowed to end early.
+        """Record that the secret's old versions may be revoked before their grace periods end.
 
-        If `certainly` is true, they are required to end at `now`.
+        If `certainly` is true, those periods must end at `now`.
         """
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
@@ -331,11 +337,11 @@ class Model:
 
     @property
     def awaited(self) -> set[str]:
-        """The nodes that have not yet been admitted after a restore."""
+        """The nodes that are still waiting for `node admit` after a backup was restored."""
         return {*self.recovery.awaited} if self.recovery else set()
 
     def allows(self, operator: str, level: str, team: str) -> bool:
-        """Return whether an operator has `level` on the objects of `team`."""
+        """Return whether `operator` has the access level `level` to the objects of `team`."""
         if operator == "admin":
             return True
         if operator in self.removed_members:
@@ -357,9 +363,9 @@ class Model:
         return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
 
     def followers(self, secret: Secret) -> list[Place]:
-        """Return the files that follow the primary version of `secret`, rather than a pin.
+        """Return the files that get each new version of `secret`, as (node, service, file name).
 
-        Each is given as (node, service, file name).
+        Files that are pinned to a fixed version are left out.
         """
         return [
             (node, service, secret.name)
@@ -381,7 +387,7 @@ class Model:
         )
 
     def references(self) -> Iterator[tuple[str, str, Secret, int | None]]:
-        """Yield node, service, secret and pinned version of every file that must exist."""
+        """Yield (node, service, secret, pinned version) for every secret file that must exist."""
         for name, service in self.services.items():
             for node in self.nodes_of(service):
                 for secret, pin in service.references.items():
@@ -404,7 +410,7 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Mark the values of `secret` that `node` has had as exposed, after its eviction.
+        """Mark every value of `secret` that the evicted `node` has had as possibly stolen.
 
         `seen` is an observation of the cluster. It shows which values were already destroyed, and
         so cannot be marked by the managers.
@@ -492,7 +498,10 @@ def _follow_revocations(secret: Secret, accepted: frozenset[str]) -> None:
 
 
 def note_refused_passwords(model: Model, seen: Observation) -> None:
-    """Record which passwords Redis refuses; call it only if `seen` has no violations."""
+    """Record in `model` which passwords Redis refused in the observation `seen`.
+
+    Call this function only after `seen` has passed all checks.
+    """
     for secret in model.secrets.values():
         if secret.hook:
             secret.revoked |= secret.known_values() - seen.logins[secret.name]

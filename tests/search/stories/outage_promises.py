@@ -1,4 +1,4 @@
-"""The checks that apply during and after outages of managers or nodes. No I/O."""
+"""Pure functions that check a cluster's behaviour during and after manager or node outages."""
 
 import re
 from collections.abc import Iterator

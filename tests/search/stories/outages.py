@@ -1,4 +1,7 @@
-"""The model's record of the ongoing outages. Times are monotonic seconds. No I/O."""
+"""Records which managers and nodes are in an outage, with times from the monotonic clock.
+
+This module does no I/O.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

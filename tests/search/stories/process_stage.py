@@ -77,7 +77,7 @@ class ProcessStage(Stage):
         self._as_root(manager, "unlock", key_file)
 
     def lose_managers(self) -> None:
-        """Restart all managers without their data, and delete the operators' saved contexts."""
+        """Restart all managers without their data, and delete the operators' saved CLI logins."""
         self.former_operators = {name: self.credential(name) for name in self.contexts.names()}
         for name in self.contexts.names():
             self.contexts.remove(name)
@@ -138,9 +138,10 @@ class ProcessStage(Stage):
         return sum(status["sessions_here"] for status in statuses)
 
     def observe(self, model: Model) -> Observation:
-        """Observe the cluster, and count only nodes with a session as ready.
+        """Return a snapshot of the cluster, in which only connected nodes count as ready.
 
-        Managers report a restarted agent as ready before it has reconnected.
+        The managers' own status is not enough: it shows a restarted agent as ready before that
+        agent has reconnected.
         """
         seen = super().observe(model)
         return replace(seen, ready_nodes=min(seen.ready_nodes, self.count_sessions()))

@@ -57,12 +57,12 @@ def mentions_name(finding: str, name: str) -> bool:
 
 
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
-    """Return whether `strongroom status` reported the expected problem with `secret`.
+    """Return whether `strongroom status` warned about a particular problem with `secret`.
 
-    `seen` has the command's findings. Normally, a finding must name the secret and match the
-    regular expression `subject`.
+    `seen` has the command's warnings. One of them must name the secret and match the regular
+    expression `subject`.
 
-    A finding may also just count the failing rotations, and refer to `secret ls`. That is enough if
+    A warning that only counts the failing rotations and refers to `secret ls` is accepted too, if
     `secret ls` shows this secret as failing.
     """
     if any(
@@ -144,10 +144,10 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` names each service that pins version `number`, which was revoked.
+    """Check that `status` lists each service still pinned to the revoked version `number`.
 
-    A pin normally prevents revocation. But a service outside the secret's own team must not keep a
-    stolen password valid, so such a pin is overridden.
+    Normally, a version is not revoked while a service is pinned to it. A stolen password is revoked
+    anyway if that service is outside the secret's team.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

@@ -1,6 +1,7 @@
-"""Models the period after a restore, until every lost version has been replaced or discarded.
+"""Models a cluster after a restore, while nodes have secret versions that the backup lacks.
 
-This module does no I/O.
+That period ends when the operator has replaced or discarded each of these *lost versions*. This
+module does no I/O.
 """
 
 from dataclasses import dataclass, field
@@ -46,14 +47,15 @@ class Recovery:
         return {place: held for place, held in self.files.items() if place not in self.decided}
 
     def retained(self) -> dict[Place, HeldFile]:
-        """Return the files with lost versions that the operator has not yet replaced or discarded.
+        """Return the files that nodes must keep because the restored backup lacks their versions.
 
-        The nodes must retain these files, because each may be the last copy of its value.
+        Each may be the last copy of its value, so it must stay until the operator replaces or
+        discards that version.
         """
         return {place: held for place, held in self.undecided().items() if held.is_lost}
 
     def reported(self) -> dict[Place, HeldFile]:
-        """Return the files with lost versions that `backup lost` must list.
+        """Return the files that `backup lost` must list, as their versions are not in the backup.
 
         Files on a node that cannot connect are left out, because no manager can know about them.
         """

@@ -1,4 +1,4 @@
-"""The test actions that create and restore backups, admit nodes, and resolve lost versions."""
+"""The test actions that create and restore backups, and finish the recovery after a restore."""
 
 import copy
 import json
@@ -84,7 +84,7 @@ def restore(story: Story, backup: str, key: str) -> None:
 def recover_quorum(story: Story) -> None:
     """Destroy the data of two of the three managers, and run `store recover-quorum`.
 
-    The nodes must keep their files. Team members must have no access until they are admitted again.
+    The nodes must keep their files. Team members must have no access until an admin re-enables it.
     """
     stage, model = story.stage, story.model
     require(stage.others and model.redis_runs and not stage.find_rotation("control"))
@@ -144,10 +144,10 @@ def _list_held_files(story: Story, restored: Model, survivors: set[str]) -> dict
 
 
 def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
-    """Remove from `held` the `NAME.previous` files that disappeared as their overlaps ended.
+    """Remove from `held` the `NAME.previous` files that have since expired normally.
 
-    `held` lists the nodes' files shortly before the managers were destroyed. An overlap can have
-    ended since that list was made.
+    `held` lists the nodes' files shortly before the test destroyed the managers. A `NAME.previous`
+    file has a secret's old value, and exists only for a limited time after a rotation.
     """
     for place in held.keys() - story.stage.read_files().keys():
         version = story.model.secrets[held[place].secret].versions.get(held[place].version)
@@ -221,9 +221,10 @@ def _evict_again(story: Story, node: str) -> None:
 
 
 def admit(story: Story, node: str) -> None:
-    """Run `node admit` for `node` after a restore; "all" admits every waiting node.
+    """Run `node admit`, which lets `node` back into the cluster after a restore.
 
-    A node that does not trust the restored cluster's CA gets a trust token instead.
+    If `node` is "all", every waiting node is admitted. A node that does not trust the restored
+    cluster's CA is instead given a token that makes it trust that CA.
     """
     stage, recovery = story.stage, story.model.recovery
     nodes = story.model.awaited if node == "all" else story.model.awaited & {node}
@@ -241,9 +242,10 @@ def admit(story: Story, node: str) -> None:
 
 
 def delay_admission(story: Story) -> None:
-    """Wait before admitting the nodes, for as long as it normally takes to move their tasks.
+    """After a restore, wait as long as managers normally take to move an absent node's tasks.
 
-    This sleeps in real time, because the timer that moves tasks ignores the fake clock.
+    This simulates an operator who is slow to run `node admit`. It sleeps in real time, because the
+    timer that moves tasks ignores the fake clock.
     """
     require(story.model.awaited and not story.has_delayed)
     story.stage.note(f"wait {DOWN_AFTER_S} s")
@@ -252,11 +254,11 @@ def delay_admission(story: Story) -> None:
 
 
 def replace_lost(story: Story, which: str, value: str) -> None:
-    """Replace a lost version by rotating its secret by hand.
+    """Manually rotate a secret whose version on a node is missing from the restored backup.
 
-    Several files may hold lost versions, and `which` picks the "first" or the "last". If `value` is
-    "surviving", that file's own value is exported from the node and stored again. Otherwise a new
-    value is stored.
+    Several files may have such a version, and `which` picks the "first" or the "last". If `value`
+    is "surviving", that file's own value is exported from the node and stored again. Otherwise a
+    new value is stored.
     """
     model, recovery = story.model, story.model.recovery
     place, held = _choose_lost(story, which)
@@ -282,10 +284,10 @@ def replace_lost(story: Story, which: str, value: str) -> None:
 
 
 def discard_lost(story: Story, which: str) -> None:
-    """Discard lost versions with `backup lost`, so that the nodes get the backup's versions.
+    """Use `backup lost` to discard secret versions that nodes have but the restored backup lacks.
 
-    If `which` is "all", this applies to every secret. Otherwise it applies to one secret: that of
-    the "first" or "last" file that holds a lost version.
+    The nodes then get the backup's versions. `which` is "all" for every secret, or "first" or
+    "last" for the secret of the first or last affected file.
     """
     recovery = story.model.recovery
     require(story.seen.lost)

@@ -1,4 +1,4 @@
-"""The additional checks that apply after a restore. No I/O."""
+"""Pure functions that check a cluster's files, passwords and reports after a backup is restored."""
 
 from collections.abc import Iterator
 
@@ -9,10 +9,10 @@ Contents = set[str | None]
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """Return the allowed contents of each file after a restore.
+    """Return the allowed contents of each secret file after a restore.
 
-    `assigned` has the contents according to the restored store. Files on unadmitted nodes, and
-    files with lost versions, must keep their old contents instead.
+    Normally these are the contents in `assigned`, which come from the restored store. But a file
+    must stay unchanged if its node still awaits `node admit`, or if the backup lacks its version.
     """
     recovery = model.recovery
     if recovery is None:
@@ -48,7 +48,7 @@ def name_wrong_file(model: Model, place: Place) -> str:
 
 
 def check_lost_list(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that `backup lost` lists every file with a lost version.
+    """Check that `backup lost` lists every file whose version the restored backup lacks.
 
     The command may also list files that the restored store does not assign to their node.
     """
@@ -95,8 +95,8 @@ def check_reported_versions(model: Model, seen: Observation) -> Iterator[Violati
 def check_held_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
     """Check that no Redis password is revoked too early after a restore.
 
-    All passwords must stay valid until every node is admitted. A password in a lost version must
-    stay valid until the operator replaces or discards that version.
+    All passwords must stay valid until `node admit` has been run for every node. A password that
+    nodes have but the backup lacks must stay valid until the operator replaces or discards it.
     """
     if (recovery := model.recovery) is None:
         return

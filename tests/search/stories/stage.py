@@ -129,7 +129,7 @@ class Stage(abc.ABC):
 
     @abc.abstractmethod
     def is_admitted(self, credential: Credential) -> bool:
-        """Return whether a node's certificate opens a session."""
+        """Return whether a manager accepts a session with the node certificate `credential`."""
 
     def may_skip_timers(self) -> bool:
         """Return whether the fake clock may be advanced to avoid waiting for a manager's timer."""
@@ -199,7 +199,7 @@ class Stage(abc.ABC):
         self.transcript.append(line)
 
     def note(self, what: str) -> None:
-        """Add a comment to the transcript."""
+        """Add the comment `what` to the transcript of the commands that the test has run."""
         self.record(f"# {what}")
 
     def change_redis_user(self, account: str, rule: str) -> None:
@@ -207,10 +207,10 @@ class Stage(abc.ABC):
         self.record(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
 
     def pass_time(self, seconds: float) -> None:
-        """Advance the fake wall clock by `seconds`, and make the managers notice.
+        """Advance the fake wall clock by `seconds`, and wake the managers' background jobs.
 
-        The managers' duties sleep on monotonic timers, which ignore the jump. So this method also
-        makes a small write, which wakes them.
+        Those jobs sleep on monotonic timers, which ignore the jump. So this method wakes them with
+        a small write to the store.
         """
         self.move_calendar(math.ceil(seconds))
         self.offset_s += math.ceil(seconds)

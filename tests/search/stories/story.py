@@ -88,7 +88,10 @@ class Backup:
 
 @dataclass(frozen=True)
 class Wait:
-    """The observations made during one wait for a stable cluster, saved for `again.py`."""
+    """The snapshots taken while a test waited for the cluster to match its model.
+
+    They are saved so that `again.py` can repeat the checks later.
+    """
 
     after: str
     """The last command or comment that was logged before this wait began."""

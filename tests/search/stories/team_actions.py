@@ -1,4 +1,4 @@
-"""The test actions that reserve nodes, confine secrets, and try to use another team's nodes."""
+"""The test actions that reserve nodes for teams, ban secrets from nodes, and try to evade this."""
 
 import copy
 import json
@@ -15,8 +15,9 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 def toggle_reservation(story: Story, node: str, team: str) -> None:
     """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    The reservation names two labels: `team=TEAM` and `pool=TEAM`. No access right covers the `pool`
-    label. `borrow_label` tests whether an outsider can use it to get onto the node.
+    The node is reserved for the service labels `team=TEAM` and `pool=TEAM`. No permission protects
+    the `pool` label, so the action `borrow_label` tests whether another team can use that label to
+    run a service on the node.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for

@@ -1,4 +1,4 @@
-"""Each check about outages detects its violation, and accepts a correct cluster."""
+"""Tests that each check in `outage_promises.py` accepts correct and detects faulty behaviour."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def isolate_node(model, node, seen):
         (61, {"findings": M1_DOWN}, set()),
     ],
 )
-def test_manager_partition_checks_report_violations_only_after_time_limits(
+def test_misbehaviour_of_partitioned_manager_is_a_violation_only_after_a_time_limit(
     model, at_s, seen, expected
 ):
     model.outages.managers["m1"] = Fault("cut", 0.0)

@@ -22,7 +22,10 @@ def model():
 
 @pytest.fixture
 def rotated(model):
-    """A model in which the secret `db` was just rotated to "second", with a one-hour overlap."""
+    """A model in which the secret `db` was just rotated to the value "second".
+
+    The old value stays valid for one hour.
+    """
     model.secrets["db"].requests.append(None)
     return advance_model(model, after_rotation())
 
@@ -55,7 +58,7 @@ def test_each_deviation_from_the_model_yields_its_own_kind_of_violation(model, c
     assert find_kinds(model, observe(**changes)) == {kind}
 
 
-def test_model_follow_returns_a_copy_and_leaves_the_original_unchanged(model):
+def test_updating_the_model_from_an_observation_leaves_the_original_model_unchanged(model):
     model.secrets["db"].requests.append(None)
     assert model.follow(after_rotation()).secrets["db"].value == "second"
     assert model.secrets["db"].value == "first-db"
@@ -76,7 +79,7 @@ def test_skipped_scheduled_rotation_is_a_violation(model):
     assert find_kinds(model, after_rotation(2 * HOUR)) == set()
 
 
-def test_old_password_must_work_during_the_overlap_and_not_after_it(rotated):
+def test_old_password_must_work_until_the_rotation_overlap_period_ends_and_no_longer(rotated):
     assert find_kinds(rotated, after_rotation(HOUR - 1, logins=["second"])) == {"revoked-early"}
     assert find_kinds(rotated, after_rotation(HOUR + 1, logins=["second"])) == set()
     assert find_kinds(rotated, after_rotation(HOUR + 1, findings=(OWED,))) == {"not-revoked"}
@@ -88,7 +91,7 @@ def test_revoked_password_that_works_again_is_a_violation(rotated):
 
 
 @pytest.mark.parametrize("obstacle", ["pin", "stopped Redis", "give-up"])
-def test_status_must_report_a_postponed_revocation(rotated, obstacle):
+def test_status_must_report_that_revoking_an_old_password_was_postponed(rotated, obstacle):
     if obstacle == "pin":
         rotated.services["batch"] = Service("blue", (), {"db": None}, {"db": 1})
     rotated.redis_runs = obstacle != "stopped Redis"
@@ -100,7 +103,7 @@ def test_status_must_report_a_postponed_revocation(rotated, obstacle):
     }
 
 
-def test_status_must_report_unmanaged_password_after_the_next_revocation(rotated):
+def test_status_must_report_manually_added_password_once_a_rotation_revokes_an_old_one(rotated):
     rotated.secrets["db"].add_unmanaged("extra")
     assert find_kinds(rotated, after_rotation(logins=["first-db", "second", "extra"])) == set()
     retired = after_rotation(2 * HOUR, logins=["second", "extra"])
@@ -109,7 +112,7 @@ def test_status_must_report_unmanaged_password_after_the_next_revocation(rotated
     assert find_kinds(rotated, replace(retired, findings=(finding,))) == set()
 
 
-def test_queued_rotation_must_start_when_the_overlap_ends(rotated):
+def test_queued_rotation_must_start_when_overlap_period_of_previous_rotation_ends(rotated):
     rotated.secrets["db"].queued = True
     assert find_kinds(rotated, after_rotation(HOUR - 1)) == set()
     assert find_kinds(rotated, after_rotation(HOUR + 1, logins=["second"])) == {
@@ -117,7 +120,7 @@ def test_queued_rotation_must_start_when_the_overlap_ends(rotated):
     }
 
 
-def test_due_rotation_must_start_despite_overlap_or_be_reported_as_overdue(rotated):
+def test_rotation_due_while_old_password_is_still_valid_must_start_or_be_reported_overdue(rotated):
     overdue = after_rotation(HOUR / 2, report={"next_at": 1.0})
     assert find_kinds(rotated, overdue) == {"rotation-not-started"}
     rotated.redis_runs = False
@@ -134,7 +137,7 @@ def test_status_must_report_a_rotation_that_cannot_reach_redis(model):
     assert find_kinds(model, replace(failing, findings=(finding,))) == set()
 
 
-def test_exposed_value_stored_as_a_new_version_must_stay_marked_exposed(model):
+def test_compromised_value_stored_as_a_new_version_must_stay_flagged_as_compromised(model):
     model.secrets["db"].exposed = model.secrets["db"].marked = {"first-db"}
     model.secrets["db"].set_by_hand(2, "first-db", None, 0.0, 0.0)
     again = {"db": ("first-db", "first-db"), "findings": ("a node was evicted",)}
@@ -142,7 +145,7 @@ def test_exposed_value_stored_as_a_new_version_must_stay_marked_exposed(model):
     assert find_kinds(model, observe(**again, report={"must_rotate": True})) == set()
 
 
-def test_status_must_report_pinned_exposed_password_even_after_revocation(rotated):
+def test_status_must_report_service_pinned_to_compromised_password_even_once_it_is_revoked(rotated):
     rotated.secrets["db"].exposed = rotated.secrets["db"].marked = {"first-db"}
     rotated.services["export"] = Service("red", (), {"db": 1})
     assert find_kinds(rotated, after_rotation()) == {"exposure-not-reported"}
@@ -186,7 +189,7 @@ def test_model_derives_permissions_from_grants_and_team_membership(model):
 
 
 @pytest.mark.parametrize(("seen_at", "valid_until"), [(3 * HOUR, 4 * HOUR), (2 * HOUR, 6 * HOUR)])
-def test_model_starts_overlap_after_restore_when_rotation_was_last_seen_due(
+def test_after_restore_model_computes_old_password_expiry_from_when_rotation_was_seen_due(
     model, seen_at, valid_until
 ):
     model.recovery = Recovery({}, set(), set(), {})

@@ -1,7 +1,7 @@
-"""Tests the checks that apply after a restore.
+"""Tests the checks that apply after a backup is restored.
 
-They must reject a cluster that changes files or passwords before the operator has admitted the
-nodes and dealt with the lost versions.
+The checks must fail if files or passwords change too early. The operator must first run `node
+admit`, and replace or discard the secret versions that the backup lacks.
 """
 
 from dataclasses import replace
@@ -19,7 +19,7 @@ LOST = frozenset({(*N1, 2), (*N2, 2)})
 
 @pytest.fixture
 def model():
-    """A model just after a restore, in which node n1 has not been admitted yet.
+    """A model of a cluster just after a restore, in which node n1 still awaits `node admit`.
 
     The nodes have version 2 of the secret `db`, which is missing from the backup.
     """
@@ -60,14 +60,16 @@ def test_premature_changes_and_wrong_reports_after_restore_are_violations(model,
     assert find_kinds(model, observe_restored(**changes)) == expected
 
 
-def test_scheduled_rotation_while_a_node_awaits_admission_is_a_violation(model):
+def test_scheduled_rotation_after_restore_is_a_violation_until_all_nodes_are_readmitted(model):
     seen = observe_restored(now=4 * HOUR, db=("first-db", "scheduled"))
     assert "wrong-primary" in find_kinds(model, seen)
 
 
 @pytest.mark.parametrize("has_begun", [True, False])
-def test_new_version_is_accepted_if_its_rotation_was_seen_in_progress(model, has_begun):
-    """A rotation may begin in one observation, and show its new version only in the next."""
+def test_new_secret_version_is_no_violation_if_its_rotation_was_observed_in_progress(
+    model, has_begun
+):
+    """The cluster is polled, so a rotation can be seen one poll before the version it creates."""
     model.recovery.awaited.clear()
     now, later = 4 * HOUR, 7 * HOUR
     model = model.follow(observe_restored(now=now, report={"next_at": later, "is_busy": has_begun}))
@@ -75,12 +77,12 @@ def test_new_version_is_accepted_if_its_rotation_was_seen_in_progress(model, has
     assert ("wrong-primary" not in find_kinds(model, ended)) == has_begun
 
 
-def test_backup_lost_may_omit_files_of_a_node_that_cannot_connect(model):
+def test_backup_lost_command_may_omit_files_of_a_node_that_cannot_connect(model):
     model.recovery.distrusting.add("n1")
     assert find_kinds(model, observe_restored(lost=frozenset({(*N2, 2)}))) == set()
 
 
-def test_model_ends_recovery_when_all_lost_versions_are_resolved(model):
+def test_model_ends_recovery_once_versions_missing_from_backup_are_replaced_or_discarded(model):
     model.recovery.awaited.clear()
     model.recovery.decided |= {N1, N2}
     done = observe(logins=["first-db", "newer"])

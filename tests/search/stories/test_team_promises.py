@@ -43,14 +43,14 @@ def test_file_on_a_node_reserved_for_another_team_is_a_violation(model):
     assert is_violation(model, {}, {GUEST: "x"})
 
 
-def test_confined_secret_on_an_excluded_node_is_a_violation(model):
+def test_secret_delivered_to_a_node_from_which_it_is_banned_is_a_violation(model):
     after = {("n3", "guest-red", "api-key"): "x"}
     assert not is_violation(model, {}, after)
     model.secrets["api-key"].kept_off = "n3"
     assert is_violation(model, {}, after)
 
 
-def test_owner_may_rotate_shared_secret_but_remove_its_file_only_by_confining(model):
+def test_secret_owner_may_remove_another_teams_copy_only_by_banning_secret_from_the_node(model):
     assert not is_violation(model, {SHARED: "old"}, {SHARED: "new"})
     assert is_violation(model, {SHARED: "old"}, {})
     model.secrets["cache"].kept_off = "n1"

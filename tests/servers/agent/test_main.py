@@ -1,4 +1,4 @@
-"""The whole agent on real mounts, real sockets and real mutual TLS, against a scripted peer."""
+"""Tests the whole agent against a fake manager, with real mounts, sockets and mutual TLS."""
 
 import asyncio
 import stat
@@ -46,7 +46,7 @@ def read_secret(config: AgentConfig, target: str, name: str = "red") -> bytes | 
         return None
 
 
-async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
+async def test_agent_writes_an_assigned_secret_to_its_file_and_acknowledges_it(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol_agent(config, manager)
@@ -85,7 +85,7 @@ async def test_removed_service_loses_its_files(config: AgentConfig, manager: Tls
         assert manager.acks[-1].dropped == (RED,)
 
 
-async def test_restarted_agent_adopts_its_mounts_and_asks_for_no_value(
+async def test_restarted_agent_reuses_existing_mounts_without_fetching_secret_values_again(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol_agent(config, manager)
@@ -110,7 +110,7 @@ async def test_files_stay_when_manager_connection_is_lost(config: AgentConfig, m
         assert read_secret(config, "a") == b"value of a version 1"
 
 
-async def test_eviction_wipes_files_before_it_is_acknowledged(
+async def test_agent_wipes_secret_files_before_it_acknowledges_the_eviction_of_its_node(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol_agent(config, manager)
@@ -132,7 +132,7 @@ async def test_eviction_wipes_files_before_it_is_acknowledged(
         assert f"delete {config.data_dir}, run `strongroom-agent join`" in advice
 
 
-async def test_renewal_moves_to_a_second_session_with_the_new_certificate(
+async def test_agent_switches_to_a_new_manager_session_after_renewing_its_certificate(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     clock = ManualClock(Clock().now())
@@ -162,7 +162,7 @@ async def test_node_with_expired_certificate_rejoins_using_its_old_key(
     assert [sorted(joined) for joined in manager.joins] == [["certificate", "csr", "signature"]]
 
 
-async def test_removed_node_wipes_although_its_certificate_has_expired(
+async def test_removed_node_wipes_its_secrets_even_if_its_certificate_has_expired(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     """The node was offline for longer than its certificate lasts, as a stolen machine might be."""
@@ -177,7 +177,7 @@ async def test_removed_node_wipes_although_its_certificate_has_expired(
         await poll_until(lambda: read_secret(config, "a") is None)
 
 
-async def test_node_posing_as_a_manager_gets_no_session(config: AgentConfig) -> None:
+async def test_agent_refuses_to_connect_to_a_node_posing_as_a_manager(config: AgentConfig) -> None:
     manager = TlsPeer(ASSIGNED)
     impostor = manager.authority.forge([f"spiffe://{manager.authority.trust_domain}/node/n2"])
     async with serve_peer(manager, impostor):

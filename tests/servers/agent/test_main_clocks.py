@@ -93,7 +93,7 @@ async def test_node_with_slow_clock_renews_certificate_early_on_request(config, 
 
 
 @pytest.mark.parametrize("hours", [2, -14 * 24])
-async def test_expired_node_rejoins_at_second_manager_if_first_has_wrong_clock(
+async def test_node_with_expired_certificate_rejoins_at_second_manager_if_first_has_wrong_clock(
     managers, tmp_path, hours
 ):
     identity = replace(
@@ -119,7 +119,9 @@ async def test_node_rejects_backdated_certificate_and_backs_off(managers, tmp_pa
 
 
 @pytest.mark.parametrize("own_hours", [0, 48], ids=["session", "return"])
-async def test_node_with_slow_clock_logs_validity_of_manager_certificate(tmp_path, own_hours):
+async def test_node_with_slow_clock_logs_the_validity_dates_of_the_manager_certificate(
+    tmp_path, own_hours
+):
     manager = TlsPeer()
     shown = manager.authority.issue(Kind.MANAGER, "m1", clock=build_clock_ahead(48))
     async with serve_peer(manager, shown):
@@ -128,7 +130,7 @@ async def test_node_with_slow_clock_logs_validity_of_manager_certificate(tmp_pat
     assert connections.failure.endswith("check the clocks of both machines")
 
 
-async def test_node_refused_by_manager_with_slow_clock_logs_own_certificate_dates(
+async def test_node_logs_its_certificate_dates_when_a_manager_with_a_slow_clock_refuses_it(
     managers, tmp_path
 ):
     identity = issue_identity(managers[0], 48)
@@ -147,7 +149,9 @@ class ManagerWeeksAhead(TlsPeer):
         writer.close()
 
 
-async def test_expired_node_tries_next_manager_after_refusal(managers, tmp_path):
+async def test_node_tries_next_manager_if_one_refuses_to_renew_its_expired_certificate(
+    managers, tmp_path
+):
     right = managers[0]
     async with serve_peer(ManagerWeeksAhead(authority=right.authority)) as wrong:
         identity = replace(

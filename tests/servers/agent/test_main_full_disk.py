@@ -97,7 +97,9 @@ async def test_secrets_are_delivered_and_removed_while_disk_is_full(
     assert (config.run_dir / "lease.json").exists()
 
 
-async def test_highest_revision_is_saved_although_disk_is_full(config, manager, data):
+async def test_agent_saves_the_newest_store_revision_it_has_seen_even_on_a_full_disk(
+    config, manager, data
+):
     async with run_agent(config):
         await poll_until(lambda: len(manager.acks) == 1)
         fill_disk(config.data_dir)
@@ -135,7 +137,9 @@ async def test_certificate_renewal_waits_for_disk_space(
     assert manager.renewals == 1
 
 
-async def test_expired_node_reports_full_disk_and_rejoins_once_space_is_freed(config, manager):
+async def test_node_with_expired_certificate_reports_full_disk_and_rejoins_once_space_is_freed(
+    config, manager
+):
     manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
     enrol_agent(config, manager)
     manager.issues_at = Clock()
@@ -146,7 +150,7 @@ async def test_expired_node_reports_full_disk_and_rejoins_once_space_is_freed(co
         await poll_until(lambda: read_secret(config) is not None)
 
 
-async def test_identity_from_trust_command_is_installed_once_disk_has_space(
+async def test_node_certificate_obtained_by_trust_command_is_installed_once_disk_has_space(
     config, manager, clock, data
 ):
     trusted, handover = manager.identity(), DataDirectory(config.data_dir / "trust")

@@ -1,4 +1,7 @@
-"""No program starts without all its files: under `exec`, on a given volume, in a Swarm."""
+"""No program starts until all its secret files exist.
+
+The tests cover `exec`, premounted volumes and Docker Swarm.
+"""
 
 import asyncio
 import subprocess
@@ -31,7 +34,7 @@ def run_dir() -> Iterator[Path]:
 
 
 async def try_exec(run_dir: Path, name: str = "red", wait: str = "0") -> str:
-    """Return the files that a program starts with, or why it does not start."""
+    """Run a program under `exec`; return its listing of the secret files, or the error message."""
     flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", wait)
     done = await wait_for_exit(
         await start_agent_command("exec", *flags, "--", "ls", "/run/secrets")
@@ -47,7 +50,9 @@ async def fetch_swarm_error(config: AgentConfig, secret: str) -> str:
     return response["Err"]
 
 
-async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp_path):
+async def test_exec_and_swarm_secret_requests_fail_while_secret_files_are_missing(
+    run_dir, tmp_path
+):
     config = AgentConfig(
         data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
     )
@@ -88,7 +93,7 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
 
 
 async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run_dir, tmp_path):
-    """A unit that binds the service's directory would start if an empty one were there."""
+    """An empty directory would let a systemd unit that bind-mounts it start without its secrets."""
     config = AgentConfig(
         data_dir=tmp_path / "data",
         run_dir=run_dir,
@@ -122,7 +127,9 @@ async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
     return process
 
 
-async def test_when_ready_script_waits_for_all_files_of_given_volume(run_dir, tmp_path):
+async def test_when_ready_script_waits_until_premounted_volume_has_all_secret_files(
+    run_dir, tmp_path
+):
     root = run_dir / "given"
     volume = root / "red"
     mount_filesystem(volume, "tmpfs", "size=1m,nr_inodes=64,mode=2750,nosuid,nodev,noexec,noswap")

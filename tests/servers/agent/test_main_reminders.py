@@ -1,5 +1,6 @@
-"""The agent touches changed files a second time to remind file watchers. This reminder must not
-trigger another signal, command or restart.
+"""The agent touches changed files a second time, in case a file watcher missed the change.
+
+That second touch must not trigger another signal, command or restart.
 """
 
 import asyncio
@@ -68,7 +69,7 @@ def build_services(version: int, log: Path) -> list[ServiceAssignment]:
 
 
 async def serve_engine(socket: Path, log: Path) -> asyncio.Server:
-    """Serve an engine's socket that logs each request for a restart."""
+    """Serve a fake Docker API on `socket` that records each container restart request in `log`."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         request = await reader.read(4096)
@@ -107,7 +108,9 @@ async def start_programs(stack: AsyncExitStack, config: AgentConfig, log: Path) 
     return volumes
 
 
-async def test_file_watcher_reminder_repeats_no_signal_command_or_restart(config, log):
+async def test_touching_changed_files_again_triggers_no_second_signal_or_command_or_restart(
+    config, log
+):
     def load_lines() -> list[str]:
         return sorted(log.read_text().splitlines())
 
@@ -127,5 +130,5 @@ async def test_file_watcher_reminder_repeats_no_signal_command_or_restart(config
 
 
 def was_reminded(mount: Path) -> bool:
-    """Return whether file `a` was touched again a second or more after it was published."""
+    """Return whether the agent touched the secret file `a` at least a second after writing it."""
     return (mount / "a").stat().st_ctime >= (mount / "..data").stat().st_mtime + 1

@@ -1,7 +1,7 @@
-"""The conformance suite of all engines. It uses only the interface.
+"""The tests that every storage engine (etcd, SQLite) must pass through the `Engine` interface.
 
-A suite per engine subclasses `EngineConformance` and provides two fixtures: `engine`, an empty
-engine, and `small_engine`, an empty one with a quota of `SMALL_QUOTA_BYTES`.
+Each engine's test class inherits from `EngineConformance` and provides two fixtures. `engine` is an
+empty engine, and `small_engine` is an empty engine with a quota of `SMALL_QUOTA_BYTES`.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ async def read_existing(engine: Engine, key: bytes) -> Entry:
 
 
 async def read_batches(stream: AsyncIterator[WatchBatch], count: int) -> list[WatchBatch]:
-    """Return the next batches of a watch."""
+    """Read and return the next `count` batches of changes from the watch `stream`."""
     async with asyncio.timeout(TIMEOUT_S):
         return [await anext(stream) for _ in range(count)]
 

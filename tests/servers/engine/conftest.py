@@ -1,4 +1,4 @@
-"""Fixtures of the engine tests."""
+"""Fixtures for the tests of the storage engines."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The etcd engine on one real member: the conformance suite, and a member killed during writes."""
+"""Tests the etcd storage engine against one real etcd process, which some tests kill mid-write."""
 
 import asyncio
 import itertools
@@ -62,7 +62,7 @@ class TestEtcdConformance(EngineConformance):
     """Runs the conformance suite against etcd."""
 
 
-async def test_acknowledged_writes_survive_kill(member: RunningMember) -> None:
+async def test_acknowledged_writes_survive_killing_etcd(member: RunningMember) -> None:
     numbers = itertools.count()
 
     async def write(count: int) -> None:
@@ -121,7 +121,9 @@ async def test_write_with_unknown_outcome_commits_when_resent(member: RunningMem
     await impatient.close()
 
 
-async def test_revoked_request_id_lease_is_replaced(engine: EtcdEngine) -> None:
+async def test_etcd_lease_that_expires_request_ids_is_replaced_if_it_was_revoked(
+    engine: EtcdEngine,
+):
     await commit(engine, Put(b"k", b"1"))
     lease = await engine._calls.lease.current()
     await engine._channel.ask(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
@@ -129,7 +131,9 @@ async def test_revoked_request_id_lease_is_replaced(engine: EtcdEngine) -> None:
     assert await engine._calls.lease.current() != lease
 
 
-async def test_request_id_lease_is_replaced_sooner_when_busy(engine, clock) -> None:
+async def test_etcd_lease_that_expires_request_ids_is_replaced_sooner_under_heavy_load(
+    engine, clock
+):
     lease = RollingLease(engine._calls._terms, clock)
     first = await lease.current()
     clock.advance(IDLE_ROLL_S - 1)
@@ -148,7 +152,7 @@ async def test_leadership_is_lost_when_etcd_member_freezes(member: RunningMember
     member.thaw()
 
 
-async def test_campaign_succeeds_if_its_write_takes_longer_than_lease(
+async def test_candidate_wins_election_even_if_its_etcd_write_takes_longer_than_its_lease(
     member: RunningMember,
 ) -> None:
     class SlowChannel(EtcdChannel):
@@ -185,7 +189,7 @@ async def test_closing_engine_ends_reads_writes_watches_and_leadership(
     assert isinstance(outcome, OutcomeUnknown)
 
 
-async def test_read_from_frozen_member_raises_no_quorum(member: RunningMember) -> None:
+async def test_read_from_frozen_etcd_member_raises_a_no_quorum_error(member: RunningMember) -> None:
     member.freeze()
     with pytest.raises(NoQuorum):
         await member.engine.read(b"k")
@@ -193,7 +197,7 @@ async def test_read_from_frozen_member_raises_no_quorum(member: RunningMember) -
 
 
 @pytest.mark.parametrize("freed", [False, True])
-async def test_failed_compare_never_reports_entries_written_later(
+async def test_failed_transaction_never_reports_entries_written_after_its_comparison(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch, freed: bool
 ) -> None:
     first = await commit(engine, Put(b"k", b"one"))
@@ -212,8 +216,8 @@ async def test_failed_compare_never_reports_entries_written_later(
     assert (await read_existing(engine, b"k")).value == b"two"
 
 
-def test_transaction_does_not_add_a_read_for_each_compare() -> None:
-    """Every member stores and parses the failure branch, although few transactions fail."""
+def test_failure_branch_of_etcd_transaction_has_one_read_however_many_keys_are_compared() -> None:
+    """Extra reads would be costly: every etcd member stores and parses the rarely used branch."""
     compares = [Absent(b"%d" % number) for number in range(40)]
     message = build_transaction(new_request_id(), compares, [Put(b"k", b"v")], lease=0)
     assert len(message.compare) == 41

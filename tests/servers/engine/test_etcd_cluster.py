@@ -97,7 +97,9 @@ async def test_no_increment_is_lost_or_repeated_when_leader_is_killed(
     assert (await read_existing(survivors[0].engine, b"n")).value == b"60"
 
 
-async def test_a_killed_member_catches_up(members: list[RunningMember]) -> None:
+async def test_killed_etcd_member_catches_up_on_missed_writes_after_restart(
+    members: list[RunningMember],
+):
     first = members[0]
     stream = first.engine.watch(b"k", await first.engine.barrier() + 1)
     made = [await commit(members[1].engine, Put(b"k", b"0"))]
@@ -168,7 +170,9 @@ async def test_leadership_passes_to_next_candidate_when_member_is_killed(
     await taken.resign()
 
 
-async def test_members_join_as_learners_and_leave(tmp_path: Path, program: Path) -> None:
+async def test_etcd_members_can_be_added_as_learners_and_removed_again(
+    tmp_path: Path, program: Path
+):
     ca = PeerCa()
     async with etcd_cluster(tmp_path, 1, program=program, ca=ca) as members:
         first = members[0]

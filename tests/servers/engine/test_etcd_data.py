@@ -93,7 +93,7 @@ async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: 
 
 
 async def test_old_etcd_is_refused_when_peers_report_newer_version(tmp_path: Path) -> None:
-    """Local data cannot show the cluster's version if they predate the upgrade or do not exist."""
+    """A new or outdated member's data lack the cluster's current version, so peers are asked."""
     old, new = require_etcd_version("3.4"), require_etcd_version("3.5")
     async with etcd_cluster(tmp_path, size=2, program=old) as members:
         late, settings = members[0], members[0].member.settings

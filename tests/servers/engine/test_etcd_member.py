@@ -1,4 +1,4 @@
-"""The supervised etcd member: accepted programs, restarts and removal."""
+"""Tests how a manager runs its etcd process: which binaries it accepts, restarts and removal."""
 
 import asyncio
 import os
@@ -72,7 +72,7 @@ async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
 
 
 @pytest.mark.parametrize("program", build_etcd_params())
-async def test_version_is_read_from_the_program(program: Path) -> None:
+async def test_etcd_version_is_read_from_the_etcd_binary(program: Path) -> None:
     assert (await check_version(program)).startswith("3.")
 
 
@@ -81,7 +81,7 @@ async def test_a_program_that_is_not_etcd_is_refused() -> None:
         await check_version(Path("/bin/true"))
 
 
-def test_missing_etcd_error_names_debian_package(
+def test_error_for_missing_etcd_says_which_debian_package_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -91,7 +91,7 @@ def test_missing_etcd_error_names_debian_package(
         find_etcd(tmp_path / "etcd")
 
 
-def test_etcd_is_found_at_configured_path_or_on_path(
+def test_etcd_binary_is_found_at_configured_location_or_through_path_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "etcd"
@@ -138,7 +138,7 @@ async def test_members_may_connect_from_another_address_than_the_advertised_one(
 
 
 @pytest.mark.parametrize("program", build_etcd_params())
-async def test_peer_certificate_needs_engine_ca_and_manager_name(
+async def test_etcd_rejects_peer_certificate_from_another_ca_or_with_a_non_manager_name(
     tmp_path: Path, program: Path
 ) -> None:
     ca = PeerCa()
@@ -154,7 +154,7 @@ async def test_peer_certificate_needs_engine_ca_and_manager_name(
                 fetch_view(address, untrusted, trusted)
 
 
-async def test_the_socket_is_behind_a_private_directory(member: RunningMember) -> None:
+async def test_etcd_client_socket_is_inside_a_private_directory(member: RunningMember) -> None:
     settings = member.member.settings
     assert settings.socket_path.is_socket()
     assert stat.S_IMODE(settings.run_dir.stat().st_mode) == 0o700
@@ -162,7 +162,7 @@ async def test_the_socket_is_behind_a_private_directory(member: RunningMember) -
     assert stat.S_IMODE(settings.log_path.stat().st_mode) == 0o600
 
 
-async def test_the_member_inherits_no_environment(member: RunningMember) -> None:
+async def test_etcd_process_inherits_no_environment_variables(member: RunningMember) -> None:
     pid = member.member.pid
     environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
     names = {variable.partition(b"=")[0] for variable in environment if variable}
@@ -184,7 +184,9 @@ async def test_a_crashed_member_is_started_again(member: RunningMember) -> None:
 async def test_crashed_member_is_not_restarted_while_its_wal_is_missing(
     member: RunningMember,
 ) -> None:
-    """An empty member that started under the old name would lack acknowledged entries."""
+    """Without its write-ahead log, etcd would rejoin under its old name but lack acknowledged
+    writes.
+    """
     await commit(member.engine, Put(b"k", b"v"))
     await member.member.stop()
     member.member = EtcdMember(member.member.settings)
@@ -207,10 +209,10 @@ async def test_crashed_member_is_not_restarted_while_its_wal_is_missing(
     assert member.member.pid not in {None, crashed}
 
 
-async def test_missing_wal_blocks_restart_if_member_died_before_first_poll(
+async def test_etcd_is_not_restarted_without_its_wal_even_if_it_crashed_right_after_starting(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The data directory disappears as soon as the supervisor logs that etcd has exited."""
+    """etcd crashes, and loses its data, before its supervisor has first polled for the WAL."""
     await member.member.stop()
     shutil.rmtree(member.member.settings.data_dir)
     member.member = EtcdMember(member.member.settings)
@@ -239,7 +241,7 @@ async def test_missing_wal_blocks_restart_if_member_died_before_first_poll(
     assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
-async def test_a_stopped_member_stays_down(member: RunningMember) -> None:
+async def test_deliberately_stopped_etcd_member_is_not_restarted(member: RunningMember) -> None:
     pid = member.member.pid
     await member.member.stop()
     await asyncio.sleep(0.5)  # longer than the first pause before a restart
@@ -248,14 +250,14 @@ async def test_a_stopped_member_stays_down(member: RunningMember) -> None:
     assert not member.member.removed.is_set()
 
 
-async def test_stop_kills_frozen_member(member: RunningMember) -> None:
+async def test_stopping_a_frozen_etcd_member_kills_it(member: RunningMember) -> None:
     member.freeze()
     pid = member.member.pid
     await member.member.stop()
     assert not Path(f"/proc/{pid}").exists()
 
 
-async def test_a_member_can_be_started_again_on_its_data(member: RunningMember) -> None:
+async def test_etcd_member_can_be_restarted_with_its_existing_data(member: RunningMember) -> None:
     await commit(member.engine, Put(b"k", b"v"))
     await member.member.stop()
     member.member = EtcdMember(member.member.settings)
@@ -264,8 +266,9 @@ async def test_a_member_can_be_started_again_on_its_data(member: RunningMember) 
     assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
-async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> None:
-    """The path is longer than the limit for the address of a Unix socket."""
+async def test_etcd_works_in_a_directory_whose_path_is_too_long_for_a_unix_socket_address(
+    tmp_path: Path,
+):
     settings = build_member_settings(tmp_path, PeerCa(), require_etcd(), "m1", find_free_address())
     settings = replace(settings, run_dir=tmp_path / ("r" * 120))
     member = await start_member(settings, {"m1": settings.peer_advertise})
@@ -291,7 +294,7 @@ async def test_etcd_reads_its_certificate_from_inherited_memory_file(tmp_path: P
         os.close(memory)
 
 
-async def test_the_member_dies_with_its_manager(tmp_path: Path) -> None:
+async def test_etcd_process_exits_when_its_manager_dies(tmp_path: Path) -> None:
     settings = build_member_settings(tmp_path, PeerCa(), require_etcd(), "m1", find_free_address())
     arguments = (
         settings.name, settings.program, settings.data_dir, settings.run_dir,
@@ -335,7 +338,7 @@ async def test_etcd_log_is_rotated_while_member_runs(member: RunningMember) -> N
     assert b"the last line\n" in earlier.read_bytes()[-LOG_BYTES // 2 :]
 
 
-def test_etcd_unsupported_arch_is_set_only_on_arm() -> None:
+def test_etcd_unsupported_arch_variable_is_set_only_on_arm() -> None:
     """Upstream etcd 3.4 refuses to start on arm64 without ETCD_UNSUPPORTED_ARCH."""
     assert environment("aarch64", 0)["ETCD_UNSUPPORTED_ARCH"] == "arm64"
     assert "ETCD_UNSUPPORTED_ARCH" not in environment("x86_64", 0)
@@ -349,10 +352,10 @@ def test_etcd_unsupported_arch_is_set_only_on_arm() -> None:
         ("4:memory:/docker/abc", "memory/memory.limit_in_bytes"),
     ],
 )
-def test_etcd_collects_garbage_less_often_where_memory_is_plenty(
+def test_etcd_collects_garbage_less_often_when_much_memory_is_available(
     tmp_path: Path, group: str, limit: str
 ) -> None:
-    """The cgroup limit of a unit, slice or container caps the usable memory."""
+    """Available memory means the machine's memory, or the cgroup limit if that is lower."""
     machine = usable_memory(tmp_path)  # a kernel without control groups
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text(f"9:name=systemd:/\n{group}\n")
@@ -366,7 +369,7 @@ def test_etcd_collects_garbage_less_often_where_memory_is_plenty(
     assert environment("x86_64", 8_000_000_000)["GOGC"] == "200"
 
 
-def test_engine_leaves_no_core_dump() -> None:
+def test_etcd_process_cannot_dump_core() -> None:
     """The kernel pipes a dump to a crash handler unless the size limit is exactly 1 (core(5))."""
     command = [sys.executable, "-I", "-S", launcher, str(os.getpid()), "/bin/cat"]
     done = subprocess.run([*command, "/proc/self/limits"], capture_output=True, check=True)
@@ -374,7 +377,7 @@ def test_engine_leaves_no_core_dump() -> None:
     assert limit == ((b"1", b"1") if resource.getrlimit(resource.RLIMIT_CORE)[1] else (b"0", b"0"))
 
 
-def test_launcher_starts_nothing_if_its_parent_has_exited() -> None:
+def test_etcd_launcher_does_not_start_etcd_if_the_parent_process_has_exited() -> None:
     command = [sys.executable, "-I", "-S", launcher, str(os.getpid() + 1), "/bin/true"]
     assert subprocess.run(command, check=False).returncode == ORPHANED
     command[4] = str(os.getpid())

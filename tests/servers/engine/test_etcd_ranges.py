@@ -1,5 +1,4 @@
-"""A long list is complete for any distribution of keys, and etcd counts each key only a few
-times."""
+"""Paged listings from etcd return every key, without making etcd rescan the keys for each page."""
 
 import itertools
 import random
@@ -37,7 +36,7 @@ async def engine(tmp_path: Path, program: Path) -> AsyncIterator[EtcdEngine]:
 
 
 async def list_all_keys(engine: EtcdEngine, limit: int, at: int | None = None) -> list[bytes]:
-    """Return every key under the prefix, page by page."""
+    """Return every key that starts with `PREFIX`, fetched in pages of `limit` keys."""
     keys: list[bytes] = []
     more, revision = True, at
     while more:
@@ -69,7 +68,7 @@ async def test_listing_is_complete_and_sorted_for_any_key_distribution(
         assert await list_all_keys(engine, 7, full) == keys, shape
 
 
-async def test_paged_listing_makes_etcd_count_each_key_only_a_few_times(
+async def test_paged_listing_makes_etcd_scan_each_key_only_a_few_times(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = sorted(PREFIX + end for end in BLINDED)
@@ -93,7 +92,7 @@ async def test_paged_listing_makes_etcd_count_each_key_only_a_few_times(
     assert sum(counted) < 4 * len(keys)
 
 
-async def test_listing_after_end_of_prefix_is_empty(
+async def test_listing_that_starts_beyond_the_last_key_of_a_prefix_is_empty(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd, "CHEAP_COUNT", 10)
@@ -104,10 +103,10 @@ async def test_listing_after_end_of_prefix_is_empty(
     assert (await engine.list_page(PREFIX, after=b"q")).entries == ()
 
 
-async def test_request_limit_grows_only_tenfold_after_small_values(
+async def test_number_of_keys_requested_from_etcd_grows_at_most_tenfold_per_request(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A response must stay below the size limit, even if earlier values were small."""
+    """Large values may follow small ones, so asking for too many keys could overflow a response."""
     small = [PREFIX + b"a%04d" % number for number in range(100)]
     large = [PREFIX + b"b%04d" % number for number in range(60)]
     await commit(engine, *(Put(key, b"") for key in small))

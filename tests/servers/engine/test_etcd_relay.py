@@ -62,7 +62,10 @@ async def start(tmp_path_factory):
 
 
 async def fetch_names(settings, address, *, has_certificate=True):
-    """Return the members that respond through the relay; nothing if it refuses."""
+    """Query etcd at `address` through the local proxy, and return the member names it reports.
+
+    The list is empty if the proxy refuses the connection.
+    """
     context = ssl.create_default_context(cafile=settings.peer_ca_pem)
     if has_certificate:
         context.load_cert_chain(settings.peer_pem)
@@ -80,7 +83,9 @@ async def fetch_names(settings, address, *, has_certificate=True):
     return await asyncio.to_thread(fetch)
 
 
-async def test_relay_reaches_moved_member_not_new_owner_of_its_address(start):
+async def test_relay_forwards_to_a_moved_etcd_member_even_if_another_member_has_its_old_address(
+    start,
+):
     old, new = find_free_address(), find_free_address()
     await start("m1", old)
     moved = await start("m1", new, old, new)

@@ -1,4 +1,4 @@
-"""While a request is late, etcd is polled for its Raft term. A new term cancels the request."""
+"""A slow etcd request is cancelled if polling shows a new Raft term, which means an election."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ TIMEOUT_S = 60
 
 
 class LosingChannel:
-    """A channel to a real member that loses the watched requests and counts the polls."""
+    """A channel to a real etcd that drops the requests under test, and counts Raft term polls."""
 
     def __init__(self, channel):
         self._channel = channel
@@ -36,7 +36,7 @@ async def channel(tmp_path, program):
         yield LosingChannel(member.engine._channel)
 
 
-async def test_prompt_reply_causes_no_raft_term_poll(channel, monkeypatch):
+async def test_raft_term_is_not_polled_if_etcd_replies_quickly(channel, monkeypatch):
     monkeypatch.setattr(etcd_channel, "LATE_S", TIMEOUT_S)
     asking = asyncio.create_task(TermWatch(channel).ask(RANGE, pb.RangeRequest()))
     await asyncio.sleep(8 * POLL_S)
@@ -45,7 +45,7 @@ async def test_prompt_reply_causes_no_raft_term_poll(channel, monkeypatch):
     assert channel.polls.empty()
 
 
-async def test_late_request_is_cancelled_only_when_raft_term_changes(channel):
+async def test_slow_etcd_request_is_cancelled_only_when_raft_term_changes(channel):
     watch = TermWatch(channel)
     async with asyncio.timeout(TIMEOUT_S):
         asking = asyncio.create_task(watch.ask(RANGE, pb.RangeRequest()))

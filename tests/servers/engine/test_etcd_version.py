@@ -39,8 +39,8 @@ def test_old_buggy_or_untested_etcd_versions_are_refused(
         accept_version(version)
 
 
-def test_the_advised_line_of_manager_toml_allows_an_untested_version(tmp_path: Path) -> None:
-    """systemd starts an installed manager, so its operator cannot pass a flag."""
+def test_config_line_suggested_by_the_error_message_allows_an_untested_etcd_version(tmp_path: Path):
+    """The error suggests editing manager.toml, as operators cannot pass flags under systemd."""
     with pytest.raises(Unavailable) as refusal:
         accept_version((3, 10, 1))
     (line,) = re.findall(r"`([^`]+)` in manager\.toml", refusal.value.message)
@@ -50,7 +50,7 @@ def test_the_advised_line_of_manager_toml_allows_an_untested_version(tmp_path: P
     assert accept_version((3, 10, 1), settings.allow_untested_etcd) == "3.10.1"
 
 
-def test_allow_untested_etcd_allows_only_named_untested_version() -> None:
+def test_allow_untested_etcd_setting_permits_only_the_specified_version() -> None:
     assert accept_version((3, 8, 1), "3.8") == "3.8.1"
     assert accept_version((3, 7, 1), "3.7") == "3.7.1"  # as releases up to 0.7.0 required
     for version, allowed in (((3, 8, 0), "3.7"), ((3, 3, 27), "3.3"), ((3, 5, 2), "3.5")):
@@ -72,7 +72,7 @@ def test_allow_untested_etcd_allows_only_named_untested_version() -> None:
         ("3.5.30", (3, 4), (3, 6), "replace-a-manager"),
     ],
 )
-def test_skipped_etcd_version_or_downgrade_is_refused_with_advice(
+def test_skipping_an_etcd_version_or_downgrading_is_refused_with_advice(
     version: str, stored: Minor | None, of_peers: Minor | None, why: str
 ) -> None:
     with pytest.raises(Unavailable, match=why):
@@ -87,7 +87,7 @@ def test_etcd_of_same_or_next_minor_version_is_compatible(
     require_compatible("3.5.16", stored, of_peers)
 
 
-def test_an_undecided_cluster_version_is_unknown() -> None:
+def test_cluster_version_that_etcd_has_not_yet_decided_is_parsed_as_none() -> None:
     assert [parse_cluster_version(text) for text in ("3.0.0", "not_decided", "3.5.0")] == [
         None, None, (3, 5)
     ]  # fmt: skip
@@ -96,13 +96,15 @@ def test_an_undecided_cluster_version_is_unknown() -> None:
 @pytest.mark.parametrize(
     ("last_weak", "first_good"), [("3.4.41", "3.4.42"), ("3.5.27", "3.5.28"), ("3.6.8", "3.6.9")]
 )
-def test_status_names_versions_that_may_read_old_data(last_weak: str, first_good: str) -> None:
+def test_status_warns_about_etcd_versions_that_can_return_stale_data(
+    last_weak: str, first_good: str
+):
     (finding,) = version_findings("m1", last_weak, None)
     assert "old data after a pause" in finding["why"]
     assert list(version_findings("m1", first_good, None)) == []
 
 
-def test_status_names_an_untested_version_and_an_unfinished_upgrade() -> None:
+def test_status_warns_about_an_untested_etcd_version_and_an_unfinished_etcd_upgrade() -> None:
     untested, unfinished = version_findings("m1", "3.8.1", (3, 7))
     assert "not tested" in untested["why"]
     assert "the data stay at 3.7" in unfinished["why"]

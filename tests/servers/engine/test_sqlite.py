@@ -1,4 +1,4 @@
-"""The SQLite engine: the conformance suite, and tests of its file."""
+"""Runs the shared storage engine tests on SQLite, and tests the handling of its database file."""
 
 import asyncio
 import contextlib
@@ -147,8 +147,8 @@ async def test_a_damaged_store_is_reported_as_damaged(
         await SqliteEngine.open(path, clock)
 
 
-async def test_reading_tombstone_of_non_database_raises_integrity_error(path: Path) -> None:
-    """A manager looks for the tombstone before it opens its store."""
+async def test_reading_tombstone_record_from_a_non_sqlite_file_raises_integrity_error(path: Path):
+    """A manager reads this record before opening its store, so a damaged file fails here first."""
     path.write_bytes(b"not a database, " * 512)
     with pytest.raises(IntegrityError, match=r"audit\.md#integrity"):
         tombstone_of(path)
@@ -186,7 +186,9 @@ async def test_a_store_of_another_format_is_refused(path: Path, clock: ManualClo
         await SqliteEngine.open(path, clock)
 
 
-async def test_reopening_store_ends_all_leaderships(path: Path, clock: ManualClock) -> None:
+async def test_reopening_the_store_releases_all_leader_election_locks(
+    path: Path, clock: ManualClock
+):
     async with open_engine(path, clock) as engine:
         held = await engine.campaign("placement", "m1", 10)
         waiting = asyncio.ensure_future(held.lost())
@@ -222,7 +224,7 @@ async def test_request_ids_do_not_expire_when_store_is_reopened(
         assert await engine.cancel(old) == done
 
 
-async def test_history_is_compacted_by_itself(engine: SqliteEngine) -> None:
+async def test_revision_history_is_compacted_automatically(engine: SqliteEngine) -> None:
     first = await commit(engine, Put(b"k", b"first"))
     for _ in range(2 * RETAINED_REVISIONS):
         await commit(engine, Put(b"k", b"v"))
@@ -240,7 +242,9 @@ async def test_closed_engine_fails_reads_and_watches(path: Path, clock: ManualCl
         await engine.read(b"k")
 
 
-async def test_abandoned_write_still_wakes_watches(engine: SqliteEngine, path: Path) -> None:
+async def test_write_that_commits_after_its_caller_was_cancelled_still_notifies_watchers(
+    engine: SqliteEngine, path: Path
+):
     start = await engine.barrier()
     watching = asyncio.ensure_future(read_batches(engine.watch(b"k", start + 1), 1))
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as blocker:
@@ -254,7 +258,7 @@ async def test_abandoned_write_still_wakes_watches(engine: SqliteEngine, path: P
         assert (await watching)[0].changes[0].entry.value == b"v"
 
 
-async def test_a_failed_disk_ends_writing_until_the_store_is_opened_again(
+async def test_writes_are_refused_after_a_disk_error_until_the_store_is_reopened(
     path: Path, clock: ManualClock
 ) -> None:
     async with open_engine(path, clock) as engine:
@@ -346,7 +350,9 @@ async def _fill_disk(engine: SqliteEngine) -> int:
 
 
 @pytest.mark.parametrize("after", [1, 40, 160])
-async def test_acknowledged_writes_survive_kill(path: Path, clock: ManualClock, after: int) -> None:
+async def test_acknowledged_writes_survive_killing_the_writing_process(
+    path: Path, clock: ManualClock, after: int
+):
     writer = subprocess.Popen(  # noqa: ASYNC220  # read line by line until the kill
         [sys.executable, "-c", WRITER, str(path)], stdout=subprocess.PIPE, text=True
     )

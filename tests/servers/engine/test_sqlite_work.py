@@ -1,4 +1,4 @@
-"""How much SQLite reads, counted in steps of its virtual machine, which do not depend on load."""
+"""Tests the cost of reads in SQLite VM instructions, which unlike time do not depend on load."""
 
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,8 @@
-"""No command can dump core, and this protection changes no limit of a user's program.
+"""Strongroom's commands cannot dump core, yet leave the core limits of users' programs alone.
 
-A test must not set the machine's crash handler, so these tests read the settings that the kernel
-uses: a piped handler gets the dump of each dumpable process whose limit is not exactly 1 (core(5)).
+A test must not install a crash handler on the machine, so these tests read process settings
+instead. The kernel pipes a dump to a crash handler if the process is dumpable and its core size
+limit is not exactly 1; see core(5).
 """
 
 import resource
@@ -74,7 +75,7 @@ def test_command_cannot_dump_core_to_crash_handler(tmp_path, command, limits):
         (WITHOUT_ROOT, "4096:8192", "0 1", "0 1"),
     ],
 )
-def test_dev_and_exec_give_programs_same_core_limits_as_earlier_releases(
+def test_dev_and_exec_commands_give_programs_same_core_dump_limits_as_earlier_releases(
     user, prefix, limits, of_shell, of_program
 ):
     show = "prlimit --core --raw --noheadings --output SOFT,HARD"

@@ -55,10 +55,10 @@ except MountRefused as error:
 IN_USER_NAMESPACE = ("unshare", "--user", "--map-root-user", "--mount")
 
 
-async def test_run_refuses_kernel_without_mount_setattr_and_advises_given_mounts(
+async def test_agent_refuses_kernel_without_mount_setattr_and_suggests_premounted_volumes(
     tmp_path: Path, entropy: SeededEntropy
 ) -> None:
-    """Linux 5.2 to 5.11 can create a tmpfs, but lacks the call to attach it for a service."""
+    """On Linux 5.2 to 5.11, the agent can create a tmpfs but cannot attach it for a service."""
     require_mounting()
     data = ("--data-dir", str(tmp_path / "data"))
     async with serve_peer(TlsPeer()) as manager:
@@ -75,7 +75,7 @@ async def test_run_refuses_kernel_without_mount_setattr_and_advises_given_mounts
 
 
 def test_doctor_accepts_kernel_built_without_swap_and_core_dumps(tmp_path: Path) -> None:
-    """Such a kernel, for example gVisor, has no /proc/swaps or /proc/sys/kernel/core_pattern."""
+    """Some kernels, such as gVisor, have no /proc/swaps or /proc/sys/kernel/core_pattern."""
     require_mounting()
     done = run_in_private_mounts(WITHOUT_SWAPS, str(tmp_path))
     lines = [line.split() for line in done.stdout.splitlines()]
@@ -84,7 +84,7 @@ def test_doctor_accepts_kernel_built_without_swap_and_core_dumps(tmp_path: Path)
     assert ["secure", "swap", "none"] in lines, done.stderr
 
 
-def test_machine_checks_work_when_parent_is_outside_pid_namespace() -> None:
+def test_host_security_checks_work_when_parent_process_is_outside_pid_namespace() -> None:
     """Under `docker exec`, the parent is in another pid namespace, so its pid reads as 0."""
     script = (
         "from strongroom.cluster.features.doctor.machine import machine_checks;"
@@ -95,7 +95,7 @@ def test_machine_checks_work_when_parent_is_outside_pid_namespace() -> None:
     assert done.stdout == "swap,memory lock,core dumps,clock\n", done.stderr
 
 
-def test_doctor_in_user_namespace_shows_why_kernel_refuses_noswap() -> None:
+def test_doctor_command_explains_why_noswap_mount_option_fails_in_user_namespace() -> None:
     """In a rootless container, root has capabilities only within its own user namespace."""
     doctor = (*IN_USER_NAMESPACE, f"{SCRIPTS}/strongroom-agent", "doctor", "--format", "json")
     command = ["sh", "-c", 'ulimit -l 64; exec "$@"', "sh", *doctor]
@@ -127,7 +127,7 @@ print(mount.proof.strength, ServiceMount.adopt(root, "red", allow_swap=True).pro
 """
 
 
-def test_mount_with_allow_swap_is_rated_weak_before_and_after_restart(tmp_path: Path) -> None:
+def test_swappable_mount_is_reported_as_weakly_protected_even_after_agent_restart(tmp_path: Path):
     words = [*without_noswap(tmp_path, has_swap=True), sys.executable, "-c", SWAP_ALLOWED]
     done = subprocess.run([*words, tmp_path], capture_output=True, text=True, check=False)
     assert done.stdout.endswith("weak weak\n"), done.stderr

@@ -62,7 +62,7 @@ async def join(manager: TlsPeer, data: Path, token: str, name: str = "node-one")
     return await wait_for_exit(process, token.encode() + b"\n")
 
 
-async def test_join_prints_the_id_and_is_safe_to_repeat(
+async def test_join_command_prints_the_node_id_and_is_safe_to_repeat(
     manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     for _ in range(2):
@@ -78,7 +78,9 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
     assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
 
 
-async def test_join_at_api_port_advises_join_port(manager: TlsPeer, tmp_path: Path, token: str):
+async def test_joining_through_the_api_port_fails_and_suggests_the_join_port(
+    manager: TlsPeer, tmp_path: Path, token: str
+):
     arguments = ["--manager", manager.address, "--data-dir", str(tmp_path / "data")]
     done = await wait_for_exit(
         await start_agent_command("join", "--name", "n", *arguments), token.encode() + b"\n"
@@ -132,14 +134,16 @@ async def test_join_errors_print_no_token_or_terminal_escape(
     assert "\x1b" not in done.stderr
 
 
-async def test_run_before_join_advises_join(tmp_path: Path, run_dir: Path) -> None:
+async def test_running_the_agent_before_it_has_joined_suggests_the_join_command(
+    tmp_path: Path, run_dir: Path
+):
     arguments = ["--data-dir", str(tmp_path / "data"), "--run-dir", str(run_dir)]
     done = await wait_for_exit(await start_agent_command("run", *arguments))
     assert done.code == 1
     assert "strongroom-agent join" in done.stderr
 
 
-async def test_run_serves_until_sigterm_and_leaves_the_mounts(
+async def test_agent_runs_until_sigterm_and_leaves_secrets_mounted_when_it_exits(
     manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
     await join(manager, tmp_path / "data", token)
@@ -155,10 +159,9 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
     assert "value of a" not in done.stderr
 
 
-async def test_command_on_change_works_from_a_hardened_agent(
+async def test_on_change_command_works_despite_resource_limits_that_agent_sets_on_itself(
     manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
-    """The resource limits that the agent sets on itself must not break the service's command."""
     await join(manager, tmp_path / "data", token)
     with reachable_directory() as shared:
         shared.chmod(0o777)

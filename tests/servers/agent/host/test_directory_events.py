@@ -61,7 +61,7 @@ async def run_traced_exec(node, *flags, prelude=""):
 
 
 async def becomes_idle(process, periods=40):
-    """Return whether `exec` stops polling its files for a whole period of its `MountWatch`."""
+    """Return whether `exec` goes a whole polling interval without checking its files."""
     await process.stderr.readuntil(b"MountWatch\n")
     for _ in range(periods):
         checks = await process.stderr.readuntil(b"MountWatch\n")
@@ -83,7 +83,7 @@ async def test_idle_exec_restarts_program_on_change_even_if_agent_is_down(node):
             assert await process.stdout.readline() == value + b"\n"
 
 
-async def test_change_is_noticed_after_an_event_that_changed_nothing(node):
+async def test_file_change_is_still_detected_after_a_spurious_directory_notification(node):
     async with run_traced_exec(node, "--restart-on-change") as process:
         for value in (b"red-value", b"two"):
             assert await becomes_idle(process)
@@ -98,7 +98,7 @@ async def test_exec_polls_files_if_kernel_lacks_directory_notifications(node):
         assert await process.stdout.readline() == b"two\n"
 
 
-def test_idle_watch_resumes_on_its_original_schedule(monkeypatch):
+def test_paused_file_polling_resumes_on_its_original_schedule(monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(supervision, "_now_s", lambda: now_s)
     supervisor = supervision._Supervisor(0, [Mock(period_s=0.2, is_idle=True)], Mock())

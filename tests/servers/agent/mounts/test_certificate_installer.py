@@ -133,10 +133,10 @@ async def wait_for_mount(config: AgentConfig, manager: TlsPeer) -> None:
     assert read(config, "tls.key")
 
 
-async def test_first_mount_waits_for_service_certificate(
+async def test_secret_files_are_not_mounted_until_the_service_certificate_is_issued(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    """No file appears before the certificate, and a lasting refusal is reported to the manager."""
+    """If the certificate request keeps being refused, the agent reports that to the manager."""
     manager.refuses = "conflict"
     async with run_agent(config, clock):
         await poll_until(lambda: manager.request_count == 1)
@@ -152,7 +152,7 @@ async def test_first_mount_waits_for_service_certificate(
         assert read(config, "a") == b"value of a version 1"
 
 
-async def test_key_is_readable_by_the_service_alone(
+async def test_tls_private_key_is_readable_only_by_the_service_user(
     config: AgentConfig, manager: CertifyingManager
 ) -> None:
     """PostgreSQL and its clients refuse a key that a group can read."""
@@ -202,7 +202,7 @@ async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(confi
     assert f"{clock.now():%FT%TZ}" in done.stderr
 
 
-async def test_certificate_fault_clears_when_service_disables_certificate(
+async def test_certificate_error_is_cleared_when_service_no_longer_requests_a_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with run_agent(config, clock):
@@ -244,7 +244,7 @@ async def test_secret_rotation_leaves_certificate_unchanged(
         assert [read(config, target) for target in wire.CERTIFICATE_TARGETS] == before
 
 
-async def test_service_enabling_certificate_keeps_old_files_until_it_is_issued(
+async def test_service_that_newly_requests_a_certificate_keeps_its_old_files_until_it_gets_one(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     manager.refuses = "unavailable"
@@ -267,7 +267,7 @@ async def test_service_enabling_certificate_keeps_old_files_until_it_is_issued(
         await poll_until(lambda: read(config, "tls.key") is None)
 
 
-async def test_uid_change_reuses_certificate_under_new_owner(
+async def test_changing_service_uid_keeps_the_certificate_and_changes_its_file_owner(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with run_agent(config, clock):
@@ -295,7 +295,7 @@ async def test_lease_expiry_wipes_leased_secret_but_keeps_certificate(
         assert read(config, "tls.key") == before
 
 
-async def test_eviction_removes_mount_with_private_key(
+async def test_node_eviction_removes_the_mount_that_contains_the_service_private_key(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with run_agent(config, clock):
@@ -330,7 +330,7 @@ async def test_secret_named_tls_key_is_refused_if_service_has_certificate(
         assert read(config, "tls.key") is None
 
 
-async def test_private_key_in_given_volume_is_readable_by_volume_group(
+async def test_private_key_in_premounted_volume_is_readable_by_the_group_of_the_volume(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     options = f"{MEMORY_ONLY},mode=2750,gid=61002"

@@ -1,4 +1,7 @@
-"""A service can open /dev/stdin when it is a group's FIFO, and other accounts gain no access."""
+"""If stdin is a FIFO shared by a Unix group, `exec` lets the service open it as /dev/stdin.
+
+No other account gains access to the FIFO.
+"""
 
 import asyncio
 import os
@@ -94,7 +97,9 @@ async def test_exec_keeps_existing_acl_of_stdin_fifo_and_respects_its_mask(
         assert acl.load(fifo) == entries
 
 
-async def test_exec_runs_and_advises_pipe_if_stdin_fifo_supports_no_acl(node, tmp_path):
+async def test_exec_still_runs_but_suggests_a_pipe_if_stdin_fifo_does_not_support_acls(
+    node, tmp_path
+):
     with open_group_fifo(tmp_path / "fifos", 0o660, "ramfs") as fifo:
         os.write(fifo, b"line\n")
         out, err = await run(node.build_exec_prefix("red"), fifo, "head -n 1")

@@ -42,7 +42,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
         yield running
 
 
-async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
+async def test_program_runs_with_the_service_uid_and_no_privileges(node: Node) -> None:
     """The program has no groups, capabilities or core dumps, and runs under a seccomp filter."""
     done = await node.run_exec("red", "cat", "/proc/self/status", "/proc/self/limits")
     fields = dict(line.split(":", 1) for line in done.stdout.splitlines() if ":" in line)
@@ -70,7 +70,7 @@ async def test_exec_warns_and_uses_root_directory_if_cwd_is_inaccessible(
     assert done.stderr == ""
 
 
-async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
+async def test_program_does_not_inherit_supplementary_groups_of_root_user(node: Node) -> None:
     command = [
         "setpriv",
         "--groups",
@@ -88,7 +88,7 @@ async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
     assert (await wait_for_exit(process)).stdout == f"{node.uids['red']}\n"
 
 
-async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> None:
+async def test_secrets_directory_is_mounted_read_only_with_restrictive_mount_options(node: Node):
     """/run/secrets is mounted ro, nosuid, nodev, noexec and noswap, and /proc with hidepid."""
     done = await node.run_exec("red", "cat", "/proc/self/mountinfo", "/run/secrets/db")
     assert done.stdout.endswith("red-value")
@@ -99,7 +99,7 @@ async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> No
     assert "hidepid=invisible" in proc or "hidepid=2" in proc
 
 
-async def test_host_sees_nothing_of_the_service_mounts(node: Node) -> None:
+async def test_mounts_made_for_a_program_are_invisible_on_the_host(node: Node) -> None:
     process = await node.start_exec("red", "sh", "-c", "echo ready; exec sleep 60")
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
@@ -140,8 +140,10 @@ async def test_revoking_mount_empties_files_of_running_program(node: Node) -> No
     assert done.stdout == "[] b''\n"
 
 
-async def test_program_ends_when_its_service_gets_a_new_mount(node: Node) -> None:
-    """After a drain and reactivation, the old mount stays empty, so a restart is needed."""
+async def test_program_is_stopped_when_the_secrets_mount_of_its_service_is_replaced(node: Node):
+    """Draining and reactivating a node creates a new mount, but programs still see the empty old
+    one.
+    """
     process = await node.start_exec("red", "sh", "-c", "trap 'exit 0' TERM; echo ready; read x")
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
@@ -182,7 +184,7 @@ async def test_exec_returns_exit_code_of_program(node: Node, command: tuple[str,
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGINT])
 async def test_exec_forwards_signals_to_program(node: Node, number: signal.Signals) -> None:
-    """Each signal must pass the supervisor and pid 1, which ignores most signals by default."""
+    """A signal travels through `exec` and the namespace's pid 1, which by default ignores most."""
     script = (
         "import signal, sys\n"
         "signal.pthread_sigmask(signal.SIG_BLOCK, [int(sys.argv[1])])\n"
@@ -199,7 +201,7 @@ async def test_exec_forwards_signals_to_program(node: Node, number: signal.Signa
     assert done.stdout == f"{int(number)}\n"
 
 
-async def test_program_not_found_error_shows_search_path_and_env_flag(node: Node) -> None:
+async def test_program_not_found_error_shows_search_path_and_suggests_env_flag(node: Node) -> None:
     searched = (await node.run_exec("red", "printenv", "PATH")).stdout.strip()
     done = await node.run_exec("red", "no-such-program")
     assert done.code == 127
@@ -213,7 +215,9 @@ async def test_program_not_found_error_shows_search_path_and_env_flag(node: Node
     assert "its interpreter was not found" in done.stderr
 
 
-async def test_exec_error_names_inaccessible_directory_of_program(node: Node) -> None:
+async def test_exec_error_says_which_directory_on_the_path_to_the_program_is_inaccessible(
+    node: Node,
+):
     """The program is started by its path, by a symlink, as a script's interpreter, and via PATH."""
     with reachable_directory() as directory:
         home, link, script = (directory / name for name in ("home", "link", "script"))
@@ -241,8 +245,12 @@ async def test_exec_error_names_inaccessible_directory_of_program(node: Node) ->
         assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
 
 
-async def test_exec_advises_account_flag_only_if_directory_owner_is_not_root(node: Node) -> None:
-    """No service may run as root, so for root's directory the advice is to move the program."""
+async def test_inaccessible_directory_error_suggests_running_as_its_owner_unless_that_is_root(
+    node: Node,
+):
+    """No service may run as root, so if root owns the directory, the error says to move the
+    program.
+    """
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "./app")
     with reachable_directory() as directory:
         home = directory / "home"
@@ -262,8 +270,8 @@ async def test_exec_advises_account_flag_only_if_directory_owner_is_not_root(nod
                 assert done.stderr.endswith(f"{ending}\n")
 
 
-async def test_service_ends_with_its_supervisor(node: Node) -> None:
-    """kill -9 of the supervisor ends pid 1 of the namespace and so every process in it."""
+async def test_program_dies_when_its_supervising_exec_process_is_killed(node: Node) -> None:
+    """Killing `exec` ends pid 1 of the program's pid namespace, so the kernel kills the rest."""
     script = "import time; print('ready', flush=True); time.sleep(60)"
     process = await node.start_exec("red", PYTHON, "-I", "-c", script)
     assert process.stdout is not None
@@ -377,11 +385,13 @@ async def test_exec_passes_systemd_activation_sockets_to_program(node: Node, tmp
     assert "descriptor 3 of LISTEN_FDS is no socket" in refused.stderr
 
 
-async def test_account_home_and_groups_apply_to_exec_but_not_to_agent_commands(
+async def test_exec_gets_home_and_groups_of_service_account_but_commands_run_by_agent_do_not(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`exec` acts like systemd's `User=`. Remote operators choose the agent's commands, so those
-    must not get a group such as `docker`.
+    """`exec` sets the account's home and groups, as systemd's `User=` does.
+
+    Health and on-change commands are chosen by remote operators, so they must not get a powerful
+    group such as `docker`.
     """
     account = pwd.getpwnam("games")
     node.uids["red"] = account.pw_uid
@@ -405,7 +415,7 @@ async def test_missing_service_is_reported_while_exec_still_waits(node):
 
 
 @pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
-async def test_exec_delays_not_placed_warning_just_after_agent_connects(
+async def test_exec_delays_warning_that_service_is_not_on_node_if_agent_has_just_connected(
     tmp_path, monkeypatch, capfd, polls, is_blamed
 ):
     monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
@@ -442,8 +452,8 @@ async def test_exec_times_out_with_exit_4_for_unknown_or_unmounted_service(node:
 
 
 @pytest.mark.threat("T-57")
-async def test_exec_with_service_id_fails_at_once_for_other_or_missing_service(node: Node) -> None:
-    """The agent passes `--service-id`, so its commands never run in a successor service."""
+async def test_exec_fails_at_once_if_service_id_flag_does_not_match_the_named_service(node: Node):
+    """The agent passes `--service-id` so that its commands never run in a recreated service."""
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "300s"]
 
     async def run_as(service: str, service_id: str) -> tuple[int, str]:
@@ -471,8 +481,8 @@ async def test_exec_retries_when_agent_is_busy(node: Node) -> None:
 
 
 @pytest.mark.threat("T-57")
-async def test_program_does_not_start_when_its_service_was_replaced_meanwhile(node: Node) -> None:
-    """The service is replaced after the agent describes it, but before `exec` opens its paths."""
+async def test_program_does_not_start_if_its_service_is_replaced_while_exec_is_starting(node: Node):
+    """There is a race between `exec` asking the agent for a service's paths and opening them."""
     responses = iter([node.ids["red"], "x" * 26])
     describe = node.describe
 
@@ -501,8 +511,8 @@ sys.exit(main(sys.argv[1:]))
 
 
 @pytest.mark.threat("T-58")
-async def test_workload_api_ends_when_its_service_is_replaced() -> None:
-    """The SPIFFE server holds the old service's mount, and must never read the new service's."""
+async def test_spiffe_workload_api_server_stops_when_its_service_is_replaced() -> None:
+    """A SPIFFE server started for one service must never read the files of its replacement."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
             arguments = ["spiffe", "--service", "red", "--run-dir", str(node.run_directory)]

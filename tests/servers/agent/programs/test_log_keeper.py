@@ -48,7 +48,7 @@ def list_sockets(node: Node, service: str = "red") -> list[Path]:
 
 
 async def fetch_lines(node: Node, after_s: float = 0.0) -> list[dict[str, Any]]:
-    """Return the lines stored by the only log keeper of the service `red`."""
+    """Return the log lines stored for the test service `red`, which must run just one program."""
     (path,) = list_sockets(node)
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": False}
     return list(json.loads(await asyncio.to_thread(ask, path, fields)))
@@ -80,7 +80,7 @@ async def wait_for_keeper_exit(node: Node) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_output_and_exit_code_pass_through(node: Node) -> None:
+async def test_program_output_and_exit_code_are_unchanged_when_logging_is_enabled(node: Node):
     done = await node.run_exec("red", "sh", "-c", SAYS + "printf unended; exit 7")
     assert done == CommandResult(7, "out\nunended", "err\n")
     assert list_sockets(node) == []
@@ -119,7 +119,7 @@ async def test_secret_values_are_redacted_in_stored_log(node: Node) -> None:
 
 @pytest.mark.threat("T-54")
 async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -> None:
-    """After a wipe, the program still knows the value, but the log keeper cannot read it."""
+    """The program can still print a wiped secret, but redaction can no longer read its value."""
     process = await start_script(
         node, "v=$(cat /run/secrets/db); " + WAITS + "echo it is $v; read y"
     )
@@ -132,7 +132,9 @@ async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -
 
 
 @pytest.mark.threat("T-54")
-async def test_value_rotated_in_and_out_while_program_was_silent_is_redacted(node: Node) -> None:
+async def test_value_that_was_current_only_while_program_printed_nothing_is_still_redacted(
+    node: Node,
+):
     process = await start_script(node, WAITS + "echo $x; echo done; read y")
     mount = node.mounts["red"]
     mount.publish([File("db", SecretBytes(b"second-value"))])
@@ -145,7 +147,9 @@ async def test_value_rotated_in_and_out_while_program_was_silent_is_redacted(nod
     await wait_for_exit(process)
 
 
-def test_output_copier_calls_tick_callback_while_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_copier_calls_its_periodic_callback_even_without_output(
+    monkeypatch: pytest.MonkeyPatch,
+):
     monkeypatch.setattr(output_copy, "_TICK_MS", 1)
     output, program = os.pipe()
     writers = [program, os.dup(program), os.dup(program)]
@@ -191,7 +195,7 @@ async def test_exec_warns_and_runs_program_if_log_cannot_be_created(node: Node) 
 
 
 async def test_log_socket_is_not_named_after_pid(node: Node) -> None:
-    """Pids are reused, so removing a dead log keeper's socket could remove a live one."""
+    """Pids are reused, so cleaning up after a dead process could delete a live one's socket."""
     process = await start_script(node, WAITS)
     (path,) = list_sockets(node)
     assert len(path.stem) == 32
@@ -200,7 +204,7 @@ async def test_log_socket_is_not_named_after_pid(node: Node) -> None:
 
 
 def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """The agent removes a socket that refuses connections, assuming that its log keeper is dead."""
+    """The agent deletes log sockets that refuse connections, even if they are just starting."""
     path = tmp_path / "logs/x/1.sock"
     named: list[bool] = []
     listen = socket.socket.listen
@@ -216,8 +220,10 @@ def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.parametrize("text", ["\x01", "\U0001f512", "x"])
-def test_log_keeper_response_can_fill_a_whole_message_to_manager(tmp_path: Path, text: str) -> None:
-    """If the response were smaller, the agent's cursor would skip the lines that were left out."""
+def test_log_socket_returns_enough_lines_to_fill_the_largest_message_to_a_manager(
+    tmp_path: Path, text: str
+):
+    """The agent treats a shorter response as complete, and would skip any lines left out of it."""
     made = Keeper(tmp_path / "1.sock", tmp_path, Clock())
     size = wire.LOG_BYTES // wire.LOG_LINES
     for _ in range(wire.LOG_LINES - 1):
@@ -228,7 +234,7 @@ def test_log_keeper_response_can_fill_a_whole_message_to_manager(tmp_path: Path,
     assert len(rows) == wire.LOG_LINES or kept > wire.LOG_BYTES
 
 
-async def test_service_without_logs_starts_no_log_keeper(node: Node) -> None:
+async def test_no_logging_process_is_started_for_a_service_with_logs_disabled(node: Node) -> None:
     node.logged.clear()
     process = await start_script(node, WAITS)
     assert list_sockets(node) == []
@@ -257,7 +263,7 @@ async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
 async def test_output_written_by_signal_handler_passes_through(node: Node, number: signal.Signals):
-    """The log keeper outlives the program, so output written during shutdown is not lost."""
+    """The logging process outlives the program, so output written during shutdown is not lost."""
     trap = f"trap 'echo bye; exit 3' {number.name.removeprefix('SIG')}; "
     script = trap + "echo ready; while :; do sleep 0.05; done"
     process = await start_script(node, script)
@@ -266,7 +272,7 @@ async def test_output_written_by_signal_handler_passes_through(node: Node, numbe
     await wait_for_keeper_exit(node)
 
 
-async def test_log_keeper_exits_when_exec_is_killed(node: Node) -> None:
+async def test_logging_process_exits_when_exec_is_killed(node: Node) -> None:
     process = await start_script(node, "echo ready; exec sleep 600")
     await wait_for_line(node, until="ready")
     process.kill()
@@ -288,7 +294,7 @@ async def test_program_keeps_running_when_stdout_reader_closes_pipe(node: Node) 
     assert (await wait_for_exit(process, b"\n")).code == 125
 
 
-async def test_log_keeper_refuses_malformed_requests_and_keeps_serving(node: Node) -> None:
+async def test_log_socket_refuses_malformed_requests_and_keeps_serving(node: Node) -> None:
     process = await start_script(node, WAITS)
     await wait_for_line(node, until="ready")
     (path,) = list_sockets(node)
@@ -326,7 +332,7 @@ def test_value_is_redacted_without_its_trailing_newline() -> None:
     assert redact_values(b"db hunter22 ok", b"hunter22\n") == b"db " + REDACTED + b" ok"
 
 
-def test_password_part_of_postgresql_hook_value_is_redacted() -> None:
+def test_password_part_of_a_postgresql_secret_is_redacted_when_printed_on_its_own() -> None:
     value = b"roleName" + b"password" * 3
     assert (
         redact_values(b"db://web:" + value[8:] + b"@db/", value)
@@ -352,7 +358,7 @@ def test_pem_body_lines_are_redacted_but_header_is_not() -> None:
     assert redact_values(b"-----BEGIN KEY-----", PEM) == b"-----BEGIN KEY-----"
 
 
-def test_redaction_covers_limited_number_of_distinct_lines_per_value() -> None:
+def test_only_a_limited_number_of_distinct_lines_of_a_multiline_secret_are_redacted() -> None:
     again = b"the same again\n" * 500
     lines = [f"line number {number:03}".encode() for number in range(MAX_VALUE_LINES)]
     value = again + b"\n".join(lines)
@@ -379,7 +385,7 @@ def test_binary_value_is_redacted() -> None:
     assert redact_values(b"\xff\x00\xfe\x01 x", b"\xff\x00\xfe\x01") == REDACTED + b" x"
 
 
-def test_values_of_current_and_superseded_generations_are_redacted(tmp_path: Path) -> None:
+def test_both_current_and_replaced_secret_values_are_redacted(tmp_path: Path) -> None:
     for number, value in ((1, b"old value"), (2, b"new value")):
         (tmp_path / f"..{number}").mkdir()
         (tmp_path / f"..{number}/db").write_bytes(value)
@@ -395,7 +401,7 @@ def test_values_of_current_and_superseded_generations_are_redacted(tmp_path: Pat
 
 
 def publish(mount: Path, number: int, **values: bytes) -> None:
-    """Write a numbered generation of files and point `..data` at it, as the agent does."""
+    """Write secret files to a numbered directory, and point `..data` at it, as the agent does."""
     (mount / f"..{number}").mkdir()
     for name, value in values.items():
         (mount / f"..{number}/{name}").write_bytes(value)
@@ -404,7 +410,7 @@ def publish(mount: Path, number: int, **values: bytes) -> None:
 
 
 def drop_generation(mount: Path, number: int) -> None:
-    """Delete a numbered generation directory and its files."""
+    """Delete the directory in `mount` that holds version `number` of the set of secret files."""
     for path in (mount / f"..{number}").iterdir():
         path.unlink()
     (mount / f"..{number}").rmdir()
@@ -412,7 +418,7 @@ def drop_generation(mount: Path, number: int) -> None:
 
 @pytest.mark.threat("T-54")
 @pytest.mark.parametrize("gone", [0, 1, 2])
-def test_redaction_continues_if_generation_is_deleted_during_scan(
+def test_redaction_continues_if_a_directory_of_secret_files_is_deleted_while_being_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: int
 ) -> None:
     for number in (1, 2):
@@ -424,7 +430,7 @@ def test_redaction_continues_if_generation_is_deleted_during_scan(
     assert redacted(b"value 1, value 2", patterns) == REDACTED + b", " + REDACTED
 
 
-def test_redactor_learns_values_of_each_new_generation(tmp_path: Path) -> None:
+def test_redactor_learns_the_new_values_after_each_update_of_the_secret_files(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     assert redacted(b"value 1, value 2", redactor.patterns()) == REDACTED + b", value 2"
@@ -436,7 +442,9 @@ def test_redactor_learns_values_of_each_new_generation(tmp_path: Path) -> None:
 
 
 @pytest.mark.threat("T-54")
-def test_redactor_remembers_first_and_latest_values_of_file(tmp_path: Path) -> None:
+def test_redactor_remembers_the_original_and_the_most_recent_values_of_a_secret_file(
+    tmp_path: Path,
+):
     redactor = Redactor(tmp_path)
     for number in range(1, 13):
         publish(tmp_path, number, db=b"value %02d" % number)
@@ -448,7 +456,7 @@ def test_redactor_remembers_first_and_latest_values_of_file(tmp_path: Path) -> N
 
 
 @pytest.mark.threat("T-54")
-def test_detached_value_is_redacted_and_the_log_continues(tmp_path: Path) -> None:
+def test_secret_removed_from_service_is_still_redacted_and_logging_continues(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1", api=b"key 1")
     redactor.patterns()
@@ -459,7 +467,7 @@ def test_detached_value_is_redacted_and_the_log_continues(tmp_path: Path) -> Non
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_if_redactor_may_have_missed_a_detached_value(tmp_path: Path) -> None:
+def test_log_is_withheld_if_a_secret_may_have_been_removed_before_redactor_read_it(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()
@@ -470,8 +478,10 @@ def test_log_is_withheld_if_redactor_may_have_missed_a_detached_value(tmp_path: 
 
 
 @pytest.mark.threat("T-211")
-def test_kernel_file_lease_withholds_log_without_blocking_redactor(tmp_path: Path) -> None:
-    """Blocking would affect all services, because the agent redacts in shared threads."""
+def test_redactor_withholds_log_instead_of_blocking_on_a_file_locked_by_kernel_lease(
+    tmp_path: Path,
+):
+    """All logs are redacted in shared threads, so one blocked read would affect every service."""
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     with (tmp_path / "..1/db").open("rb") as file:
@@ -481,7 +491,7 @@ def test_kernel_file_lease_withholds_log_without_blocking_redactor(tmp_path: Pat
     assert redacted(b"value 1", redactor.patterns()) == REDACTED
 
 
-def test_redactor_rereads_generation_recreated_with_same_number(tmp_path: Path) -> None:
+def test_redactor_rereads_a_directory_of_secret_files_recreated_under_the_same_name(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()

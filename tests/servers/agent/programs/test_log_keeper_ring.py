@@ -1,4 +1,4 @@
-"""Tests how the log keeper splits output into lines and stores the latest in a ring buffer."""
+"""Tests how a program's output is split into lines, of which a ring buffer keeps the latest."""
 
 import pytest
 from hypothesis import given

@@ -73,7 +73,9 @@ def test_exec_relays_program_state_to_systemd_but_not_control_messages(node):
         (("--env", "NOTIFY_SOCKET"), b"STOPPING=1\nSTATUS=a\nERRNO=5"),
     ],
 )
-def test_final_sd_notify_message_is_filtered_according_to_exec_flags(node, tmp_path, flags, heard):
+def test_exec_flags_decide_which_sd_notify_fields_of_an_exiting_program_reach_systemd(
+    node, tmp_path, flags, heard
+):
     with new_user(tmp_path) as user, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind("")
         environment = user.environment | {"NOTIFY_SOCKET": f"@{systemd.getsockname()[1:].decode()}"}

@@ -46,7 +46,9 @@ async def test_write_all_loses_no_data_on_nonblocking_pipe() -> None:
     ],
     ids=["ends", "dies", "stalls", "stalls-after-signal", "job-waits", "never-ends", "is-slow"],
 )
-def test_exit_code_is_125_unless_output_copy_completes(monkeypatch, reports, limits, program, code):
+def test_exec_exits_with_125_if_it_cannot_forward_all_output_of_the_program(
+    monkeypatch, reports, limits, program, code
+):
     for name, seconds in limits.items():
         monkeypatch.setattr(output_copy, name, seconds)
     reading, writing = os.pipe()
@@ -59,8 +61,8 @@ def test_exit_code_is_125_unless_output_copy_completes(monkeypatch, reports, lim
 
 
 @pytest.mark.needs_root
-def test_output_lost_before_program_restart_still_gives_exit_125(tmp_path: Path) -> None:
-    """Only the first run writes. The second exits with 0, which must not count as a crash."""
+def test_exec_exits_with_125_even_if_output_was_lost_before_the_program_restarted(tmp_path: Path):
+    """The restarted program exits with 0, so `exec` must report the loss without retrying."""
     script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
     with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:
         node.logged.add("red")
@@ -75,8 +77,8 @@ def test_output_lost_before_program_restart_still_gives_exit_125(tmp_path: Path)
 
 
 @pytest.mark.needs_root
-def test_zipapp_exec_copies_output_with_and_without_logs(tmp_path: Path) -> None:
-    """`exec` imports the copier and the log keeper lazily, so the zipapp could lack them."""
+def test_exec_run_from_zipapp_forwards_output_with_logging_enabled_or_disabled(tmp_path: Path):
+    """`exec` imports its output and logging modules lazily, so the zipapp build could omit them."""
     archive, output = tmp_path / "archive", tmp_path / "output"
     zipapp.build(archive)
     with node_in_thread(tmp_path) as node, output.open("wb") as file:

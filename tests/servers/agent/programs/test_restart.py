@@ -28,9 +28,11 @@ def publish(mount, value):
 
 
 def run_fake_program(mount, first_run, *later_codes, record=None, is_job=False):
-    """Run the restart loop, and return its exit code and the secret value that each run saw.
+    """Run the loop of `exec --restart-on-change` with a fake program.
 
-    `first_run` simulates the program's first run, and is called with the watch for changes.
+    Returns the exit code, and the secret value that each run of the program saw. The callback
+    `first_run` simulates the first run; its argument is the object that watches the files for
+    changes.
     """
     found, codes = [], [*later_codes, 0]
 
@@ -73,7 +75,9 @@ def test_job_killed_by_sigpipe_is_not_retried(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("changes", "is_stopped_meanwhile"), [(10, False), (40, True)])
-def test_changes_in_quick_succession_restart_once(tmp_path, changes, is_stopped_meanwhile):
+def test_secret_changes_in_quick_succession_cause_only_one_restart(
+    tmp_path, changes, is_stopped_meanwhile
+):
     def during_import(watch):
         with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as program:
             for number in range(1, changes + 1):
@@ -119,7 +123,7 @@ def test_restart_counts_as_successful_after_ready_message_or_ten_seconds(
     assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
-def test_watch_is_idle_only_while_no_deadline_is_pending(tmp_path):
+def test_file_watcher_pauses_polling_only_while_no_deadline_is_pending(tmp_path):
     def count_seconds_until_idle(watch):
         for looks in range(1, 1_000):
             watch.look(None)
@@ -167,7 +171,9 @@ def test_program_stopped_by_lease_expiry_restarts_when_files_return(tmp_path):
 
 
 @pytest.mark.control("T-189", without="agent/programs/restart.py::_ChangeWatch._is_mounted")
-def test_restart_reads_other_services_files_only_if_mount_check_is_disabled(tmp_path, monkeypatch):
+def test_restarted_program_gets_another_services_files_only_if_mount_check_is_patched_out(
+    tmp_path, monkeypatch
+):
     def run_while_replaced(mount):
         def replace(_):
             publish(mount, b"two")

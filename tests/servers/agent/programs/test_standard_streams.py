@@ -143,7 +143,7 @@ sys.exit(main())
 
 
 async def read_after_service(words: list[str]) -> bytes:
-    """Return what the caller reads from its input pipe after a service tried to write into it."""
+    """Let a service try to write into its stdin pipe; return what the pipe then contains."""
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as pipe:
         os.write(writing, b"own\n")
@@ -157,8 +157,8 @@ async def read_after_service(words: list[str]) -> bytes:
 
 @pytest.mark.threat("T-205")
 @pytest.mark.control("T-205", without="agent/programs/standard_streams.py::_find_needed_bits")
-async def test_service_cannot_write_into_its_callers_input(node: Node) -> None:
-    """In `cat script | sudo sh`, the input pipe holds root's next commands."""
+async def test_service_cannot_write_into_the_stdin_pipe_that_it_shares_with_its_caller(node: Node):
+    """Under `cat script | sudo sh`, writing into stdin would inject commands into root's shell."""
     words = node.build_exec_prefix("red")
     assert await read_after_service(words) == b"own\n"
     unguarded = [sys.executable, "-c", WITH_ALL_BITS, *words[words.index("exec") :]]

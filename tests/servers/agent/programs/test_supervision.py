@@ -27,7 +27,7 @@ def user(tmp_path):
         yield made
 
 
-def test_every_signal_arrives_once_and_ctrl_c_ends_a_loop(node, user):
+def test_program_gets_each_signal_once_and_ctrl_c_ends_a_shell_loop_around_exec(node, user):
     node.logged.add("red")  # the keeper gets the terminal's signals too
     job = Job(user, node.build_exec_prefix("red"), "for round in 1 2; do {}; done")
     job.check_signals()
@@ -42,7 +42,7 @@ def test_suspended_exec_in_pipeline_resumes_after_long_pause(node, user):
     job.check_interrupt()
 
 
-def test_job_stops_when_the_program_stops_itself_or_reads_in_the_background(node, user):
+def test_shell_job_is_suspended_if_program_stops_itself_or_reads_terminal_in_background(node, user):
     job = Job(user, node.build_exec_prefix("red"))
     job.check_job_control()
     job.suspend()
@@ -51,8 +51,8 @@ def test_job_stops_when_the_program_stops_itself_or_reads_in_the_background(node
     job.terminal.close()
 
 
-def test_supervisor_runs_again_when_only_the_program_is_continued(node, user):
-    """Otherwise a program could keep its supervisor stopped, and escape its lease checks."""
+def test_suspended_exec_resumes_when_only_its_program_receives_sigcont(node, user):
+    """If `exec` stayed suspended while its program ran, it could not enforce secret expiry."""
     job = Job(user, node.build_exec_prefix("red"))
     job.type_and_expect("catch\n", "catching")
     for number in (signal.SIGCONT, signal.SIGKILL):

@@ -32,8 +32,10 @@ os._exit(supervision.supervise_as_init(program, lambda number: None))
 @pytest.mark.parametrize(
     ("program", "output"), [("is terminated", b"stopped in order"), ("ends by itself", b"")]
 )
-def test_remaining_processes_get_sigterm_only_after_the_program_got_it(program, output):
-    """Otherwise a process that ignores SIGTERM would delay each exit by the grace period."""
+def test_leftover_child_processes_get_sigterm_only_if_the_main_program_got_sigterm(program, output):
+    """If leftover processes always got a grace period, one that ignores SIGTERM would delay every
+    exit.
+    """
     require_mounting()  # a pid namespace needs the same capability
     argv = ["unshare", "--pid", "--kill-child", sys.executable, "-c", INIT, program]
     done = subprocess.run(argv, capture_output=True, check=False, timeout=120)

@@ -1,4 +1,4 @@
-"""`exec --secrets-as-env`, on real mounts."""
+"""Tests `exec --secrets-as-env`, which passes secret files as environment variables."""
 
 import os
 import resource
@@ -32,7 +32,7 @@ async def start(node, values, *words, **owner):
     return await start_agent_command("exec", *flags, *words)
 
 
-async def test_secrets_as_env_passes_each_file_byte_for_byte(node):
+async def test_secrets_as_env_flag_copies_each_file_into_a_variable_byte_for_byte(node):
     values = {"ALL": bytes(range(1, 256)), "http_proxy": b" $(id)\n\n", "KEY": b"k" * LARGEST}
     process = await start(node, {**values, "tls.db-key": b"x"}, "--", "env", "-0")
     output, _ = await process.communicate()
@@ -58,7 +58,9 @@ async def test_env_flag_overrides_secret_variable_with_warning(node):
         ({"KEY": b"c4nary"}, {"uid": 0, "mode": 0o400}, "may not read the file KEY"),
     ],
 )
-async def test_file_that_cannot_be_a_variable_prevents_the_start(node, values, owner, message):
+async def test_program_does_not_start_if_a_secret_cannot_be_an_environment_variable(
+    node, values, owner, message
+):
     done = await wait_for_exit(await start(node, values, "--", *WAITS, **owner))
     assert done.code == 125
     assert done.stdout == ""
@@ -98,7 +100,7 @@ def count_canaries(pid):
 
 
 @pytest.mark.threat("T-187")
-async def test_program_ends_when_all_files_are_wiped(node):
+async def test_program_with_secrets_in_environment_is_stopped_when_all_secret_files_are_wiped(node):
     process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", "echo; exec sleep 50")
     await process.stdout.readline()
     node.mounts["red"].revoke()
@@ -118,7 +120,9 @@ async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
 
 @pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])
 def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
-    """The first file is a FIFO, which blocks the reader until the old files are erased."""
+    """To force the race, one secret file is a FIFO that blocks reading until the old files are
+    gone.
+    """
     for generation in ("..1", "..2"):
         (tmp_path / generation).mkdir()
     os.mkfifo(tmp_path / "..1/A")
@@ -137,7 +141,9 @@ def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
 
 
 @pytest.mark.control("T-187", without="agent/programs/variables.py::WipeWatch")
-def test_secret_variable_outlives_lease_only_if_wipe_watch_is_disabled(tmp_path, monkeypatch):
+def test_program_keeps_expired_secret_in_environment_only_if_wipe_detection_is_patched_out(
+    tmp_path, monkeypatch
+):
     def print_after_lease(launch):
         environment = launch.read_variables(launch.mount_path)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

@@ -26,7 +26,10 @@ IMAGES = {
 
 
 class AdoptedProject:
-    """A compose project with its adoption plan and override file. No cluster is involved."""
+    """A compose project, with the plan and the override file that `compose adopt` makes for it.
+
+    No cluster is involved.
+    """
 
     def __init__(self, directory: Path, files, harmless=(), **corrections):
         self.directory = directory / "shop"
@@ -47,7 +50,11 @@ class AdoptedProject:
         }
 
     def remove_originals(self):
-        """Remove the plaintext values; return the files' texts without the added guard volumes."""
+        """Remove the plaintext secrets from the project's files, and return the text of each file.
+
+        The removal also adds guard volumes, which stop a service from starting without its override
+        file. These are left out of the returned texts.
+        """
         changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
         removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
         added = rf'volumes: \["{GUARD_VOLUME}:[a-z/]+"\],?\s+'
@@ -70,7 +77,9 @@ class AdoptedProject:
         return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
 
     def run(self, service, *words):
-        """Write the service's secrets to its shell file, run a command, and return its output."""
+        """Write the file from which `service` loads its secrets, run a command, and return the
+        output.
+        """
         (move,) = (move for move in self.plan.adoption.moves if move.service == service)
         lines = [
             f"strongroom_{number}={shlex.quote(self.values[insert.secret])}\n"

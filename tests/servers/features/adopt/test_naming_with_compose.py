@@ -1,4 +1,4 @@
-"""Which values `compose adopt` makes into one secret, and which words it leaves alone."""
+"""Tests which equal values `compose adopt` merges into one secret, and which it leaves alone."""
 
 import json
 import re
@@ -84,14 +84,16 @@ def _images(monkeypatch):
         ),
     ],
 )
-def test_shared_env_file_yields_one_secret_for_each_account(tmp_path, image, variables, secrets):
+def test_env_file_shared_by_services_yields_one_secret_per_database_account(
+    tmp_path, image, variables, secrets
+):
     shop = adopt_with_shared_env_file(tmp_path, image, variables)
     assert sorted(shop.values) == [f"shop-{secret}" for secret in secrets]
     assert list(list_split_passwords(shop.resolved, shop.plan.adoption)) == []
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_password_split_into_two_secrets_stays_and_merge_is_advised(
+def test_adopt_keeps_two_existing_secrets_for_one_password_but_suggests_merging_them(
     tmp_path, monkeypatch, are_removed
 ):
     with monkeypatch.context() as earlier:
@@ -125,7 +127,7 @@ def test_celery_app_name_equal_to_password_is_not_replaced(tmp_path):
     assert "-A shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_ambiguous_argument_is_reported_with_flags_that_exclude_it(tmp_path):
+def test_argument_guessed_to_be_a_password_is_reported_with_flags_to_undo_the_guess(tmp_path):
     shop, follows_rotation = adopt_with_healthcheck(tmp_path, "check -a shop")
     (note,) = list_guessed_words(shop.resolved, shop.plan.new)
     (tmp_path / "again").mkdir()
@@ -138,7 +140,7 @@ def test_ambiguous_argument_is_reported_with_flags_that_exclude_it(tmp_path):
     assert "-a shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_argument_once_mistaken_for_password_is_not_reported_as_removed(tmp_path):
+def test_argument_that_an_earlier_adopt_run_mistook_for_password_is_not_reported_removed(tmp_path):
     shop, _ = adopt_with_healthcheck(tmp_path, "celery -a shop")
     (move,) = shop.plan.adoption.moves
     earlier = move.with_copy("healthcheck", [("CMD-SHELL",), ("celery -A ", move.inserts()[0])])
@@ -149,7 +151,7 @@ def test_argument_once_mistaken_for_password_is_not_reported_as_removed(tmp_path
     assert originals.find_removed(resolved, earlier, present) == []
 
 
-def test_option_appended_after_password_removal_reaches_override(tmp_path):
+def test_command_option_added_after_plaintext_removal_is_copied_to_compose_override_file(tmp_path):
     compose = "services:\n  cache:\n    image: app\n    command: serve --requirepass ${PASSWORD}\n"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-cache\n"})
     shop.remove_originals()

@@ -1,4 +1,4 @@
-"""Plans, overrides and edits of `compose adopt`, as the real compose and a real shell read them."""
+"""Tests the files that `compose adopt` writes or edits, using real Docker Compose and a shell."""
 
 import json
 import re
@@ -125,7 +125,9 @@ FILES = {
 
 
 @pytest.mark.parametrize(("start", "line_end"), [("", "\n"), ("\ufeff", "\r\n")])
-def test_removing_originals_edits_only_values_of_adopted_services(tmp_path, start, line_end):
+def test_removing_plaintext_secrets_edits_only_services_migrated_to_strongroom(
+    tmp_path, start, line_end
+):
     def saved(text):
         marked = text.translate(dict.fromkeys(map(ord, "«»⟦⟧")))
         return start + marked.replace("\n", line_end)
@@ -167,7 +169,7 @@ services:
 }
 
 
-def test_removal_that_would_change_a_service_is_rolled_back(tmp_path):
+def test_removal_of_plaintext_secrets_is_rolled_back_if_it_would_alter_a_service(tmp_path):
     shop = AdoptedProject(tmp_path, SHARED)
     wrong = removal.Removal({shop.directory / ".env": b"PASSWORD=\n"}, [shop.directory / ".env"])
     with pytest.raises(InvalidRequest, match="nothing was changed"):
@@ -258,7 +260,7 @@ services:
         make_plan(shop.resolved, named, IMAGES.get)
 
 
-def test_compose_edits_hidden_by_override_are_reported(tmp_path):
+def test_compose_file_edits_that_the_override_file_would_mask_are_reported(tmp_path):
     compose = """\
 services:
   web:
@@ -292,7 +294,9 @@ services:
 
 
 @pytest.mark.threat("T-181")
-def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch):
+def test_compose_refuses_migrated_services_if_the_generated_override_file_is_omitted(
+    tmp_path, monkeypatch
+):
     shop = AdoptedProject(tmp_path, SOURCES)
     shop.remove_originals()
     assert services_of(shop.project.resolve(shop.override)) == shop.services
@@ -306,7 +310,9 @@ def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch
 
 
 @pytest.mark.control("T-181", without="cluster/features/adopt/guard.py::add_guards")
-def test_without_guard_volume_service_gets_placeholder_as_secret(tmp_path, monkeypatch):
+def test_guard_volume_prevents_service_from_starting_with_a_placeholder_as_its_secret(
+    tmp_path, monkeypatch
+):
     monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
     (tmp_path / "guarded").mkdir()
     guarded = AdoptedProject(tmp_path / "guarded", SOURCES)
@@ -320,7 +326,7 @@ def test_without_guard_volume_service_gets_placeholder_as_secret(tmp_path, monke
     assert "SECRET_KEY: moved-to-strongroom" in shop.run_config_without_override("inserted").stdout
 
 
-def test_repair_finds_missing_guard_volumes_after_originals_are_removed(tmp_path):
+def test_repair_detects_services_that_lack_the_guard_against_starting_without_secrets(tmp_path):
     shop = AdoptedProject(tmp_path, SOURCES)
     compose = shop.directory / "compose.yaml"
     compose.write_text(SOURCES["compose.yaml"].replace("@old", "@new"))
@@ -356,7 +362,7 @@ services:
 """
 
 
-def test_guard_volume_is_added_without_changing_existing_volumes(tmp_path):
+def test_adding_the_startup_guard_volume_leaves_existing_volumes_unchanged(tmp_path):
     own = "services: {empty: {volumes: !override [./d:/d]}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
     edited = shop.remove_originals()["compose.yaml"]
@@ -371,7 +377,9 @@ def test_guard_volume_is_added_without_changing_existing_volumes(tmp_path):
 @pytest.mark.parametrize(
     ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
 )
-def test_originals_stay_if_guard_volume_cannot_be_added(tmp_path, inherits, reason):
+def test_plaintext_secrets_are_not_removed_if_startup_guard_volume_cannot_be_added(
+    tmp_path, inherits, reason
+):
     compose = f"""\
 services:
   web: &web {{image: app, environment: {{API_TOKEN: of-the-web}}}}
@@ -383,7 +391,9 @@ services:
     assert shop.files() == {"compose.yaml": compose}
 
 
-def test_repair_replaces_unsupported_file_variable_with_shell_wrapper(tmp_path, monkeypatch):
+def test_repair_switches_to_shell_wrapper_if_image_cannot_read_a_secret_from_a_file(
+    tmp_path, monkeypatch
+):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
     with monkeypatch.context() as earlier:
         earlier.setattr(images, "_CONVENTIONS", [images.Convention("app", "API_TOKEN")])
@@ -427,7 +437,7 @@ services:
 """
 
 
-def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_path):
+def test_adopt_plan_creates_one_secret_per_credential_and_explains_how_to_rotate_it(tmp_path):
     env = "API_TOKEN=of-one-line\nCACHE=redis://:of-the-cache@cache\n"
     shop = AdoptedProject(
         tmp_path, {"compose.yaml": LOGINS, "app.env": env, ".env": "OLD_TOKEN=unused"}
@@ -470,7 +480,9 @@ def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_pat
         ("; exec", "; printf mine; exec", "mine<new>"),
     ],
 )
-def test_wrapper_is_updated_for_new_image_and_keeps_manual_edits(tmp_path, old, edit, printed):
+def test_entrypoint_wrapper_is_updated_for_a_new_image_and_keeps_manual_edits(
+    tmp_path, old, edit, printed
+):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     image = Image(("printf", "<%s>"), ("new",), ("CMD", "printenv", "API_TOKEN"), has_shell=True)
@@ -539,7 +551,7 @@ services:
 """
 
 
-def test_text_around_secret_is_copied_to_override_only_if_harmless(tmp_path):
+def test_text_surrounding_a_secret_is_copied_to_override_file_only_if_known_not_secret(tmp_path):
     shop = AdoptedProject(tmp_path, {"compose.yaml": CONFIGURED})
     templates = [move.templates() for move in shop.plan.adoption.moves]
     assert not re.search("Harbour|swordfish", f"{shop.override}{templates}")
@@ -581,7 +593,9 @@ services:
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_edit_around_secret_updates_override_or_is_reported(tmp_path, are_removed):
+def test_editing_text_that_surrounds_a_secret_updates_override_file_or_causes_a_warning(
+    tmp_path, are_removed
+):
     def edit(name, *pairs):
         text = shop.files()[name]
         for old, new in pairs:
@@ -616,7 +630,7 @@ def test_edit_around_secret_updates_override_or_is_reported(tmp_path, are_remove
     assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
 
 
-def test_override_keeps_database_name_that_shared_password_variable(tmp_path):
+def test_override_file_keeps_database_name_that_came_from_same_variable_as_the_password(tmp_path):
     compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
     assert shop.remove_originals()[".env"] == 'PASS=""\n'
@@ -624,7 +638,7 @@ def test_override_keeps_database_name_that_shared_password_variable(tmp_path):
     assert renew_override(shop, shop.override, IMAGES["app"]).override == shop.override
 
 
-def test_scripts_that_read_moved_variable_are_listed_also_after_removal(tmp_path):
+def test_scripts_that_read_a_migrated_secret_are_listed_even_after_plaintext_is_removed(tmp_path):
     compose = """\
 services:
   db:
@@ -655,7 +669,7 @@ secrets: {key: {file: tls.key}}
 
 
 @pytest.mark.parametrize("field", ["pre_start", "post_start", "pre_stop", "develop"])
-def test_lifecycle_hook_is_listed_as_possible_reader_of_secrets(tmp_path, field):
+def test_compose_lifecycle_hook_is_listed_as_a_possible_reader_of_secrets(tmp_path, field):
     compose = """\
 services:
   web: {image: app, environment: {API_TOKEN: of-web}, secrets: [outside]}
@@ -671,7 +685,7 @@ secrets: {outside: {external: true}}
     assert readers == [(f"`{field}` of service web", ("API_TOKEN",), (), prefix)]
 
 
-def test_variables_with_equal_placeholder_get_separate_secrets(tmp_path):
+def test_variables_that_contain_the_same_placeholder_text_get_separate_secrets(tmp_path):
     compose = """\
 services:
   api:
@@ -700,7 +714,7 @@ services:
     assert [place.where for place in places if place.secrets] == ["compose.yaml"]
 
 
-def test_a_container_that_is_not_yet_recreated_keeps_its_values(tmp_path):
+def test_existing_container_still_gets_its_password_after_another_secret_is_adopted(tmp_path):
     compose = "services: {web: {image: app, command: '--password of-the-first', environment: {}}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     (shop.directory / "compose.yaml").write_text(compose.replace("{}", "{TOKEN: of-the-second}"))

@@ -68,7 +68,10 @@ async def write_node_history(store: SealedStore) -> list[int]:
 
 
 async def list_node_changes(store: SealedStore, since: int | None) -> NodeChanges:
-    """Return all changes of nodes up to now: id, names before and after, and the action."""
+    """Return each change of a node record since the revision `since`.
+
+    A change is given as the node's id, its old name, its new name, and the action.
+    """
     up_to = await store.mark()
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(since)
@@ -106,7 +109,7 @@ async def test_history_lists_each_change_with_previous_state_and_action(lab: Sto
     assert await list_node_changes(await lab.open("m2", "b2"), None) == whole
 
 
-async def test_history_that_was_compacted_is_refused(lab: StoreFixture) -> None:
+async def test_request_for_history_that_was_compacted_is_refused(lab: StoreFixture) -> None:
     store = await lab.open()
     since = store.view.revision
     revisions = await write_node_history(store)
@@ -131,7 +134,7 @@ async def rotate_store_key(lab: StoreFixture, store: SealedStore) -> None:
     await drop_epoch(store, old)
 
 
-async def test_history_starts_after_last_destroyed_store_key(lab: StoreFixture) -> None:
+async def test_history_omits_changes_encrypted_with_a_key_that_was_destroyed(lab: StoreFixture):
     store = await lab.open()
     since = store.view.revision
     for number in (1, 2):

@@ -1,4 +1,4 @@
-"""The hook for MariaDB against a real server that logs every statement."""
+"""Tests the hook that rotates MariaDB passwords, against a real server that logs all statements."""
 
 import re
 import subprocess
@@ -108,7 +108,7 @@ def try_old_and_new(server: Path) -> tuple[bool, bool]:
     return mariadb_admits(server, "web", OLD), mariadb_admits(server, "web", NEW)
 
 
-async def test_both_passwords_are_accepted_until_one_is_retired(
+async def test_mariadb_accepts_old_and_new_password_until_one_is_revoked(
     server: Path, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -125,7 +125,7 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
     assert "canary" not in (server / "log").read_text()
 
 
-async def test_hook_test_changes_nothing_and_reports_wrong_settings(
+async def test_hook_test_command_reports_wrong_settings_without_changing_mariadb(
     server: Path, tmp_path: Path
 ) -> None:
     await write_hook(server, tmp_path).test("db", "a" * 26, "")
@@ -146,7 +146,10 @@ async def test_hook_test_changes_nothing_and_reports_wrong_settings(
 
 
 async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> None:
-    """Assert that `hook test` and prepare fail with `reason`, and that rollback succeeds."""
+    """Assert that the `hook test` command and the hook's prepare step both fail with `reason`.
+
+    The hook's rollback step must still succeed.
+    """
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, current)
     with pytest.raises(CredentialRefused, match=reason):
@@ -154,10 +157,10 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
     await call_db_hook(hooks, HookAction.ROLLBACK, NEW, current)
 
 
-async def test_retire_keeps_and_reports_password_unknown_to_strongroom(
+async def test_revoking_old_password_keeps_and_reports_a_password_unknown_to_strongroom(
     server: Path, tmp_path: Path
 ) -> None:
-    """The secret's value was generated, so no version holds the account's existing password."""
+    """If a secret starts with a generated value, Strongroom never learns the original password."""
     hooks = write_hook(server, tmp_path)
     await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
     run_as_root(server, READ_RIGHT)
@@ -177,7 +180,7 @@ async def test_retire_keeps_and_reports_password_unknown_to_strongroom(
     assert [mariadb_admits(server, "web", password) for password in ("first", NEW)] == [False, True]
 
 
-async def test_retire_keeps_active_passwords_and_unix_socket_authentication(
+async def test_revoking_old_password_keeps_active_passwords_and_unix_socket_authentication(
     server: Path, tmp_path: Path
 ) -> None:
     rules = "unix_socket OR mysql_native_password USING PASSWORD('first')"
@@ -207,7 +210,7 @@ async def test_rotation_is_refused_if_user_has_same_password_for_another_host(
     assert try_old_and_new(server) == (False, False)
 
 
-async def test_login_check_is_skipped_if_account_excludes_manager_host(
+async def test_trial_login_is_skipped_if_account_may_not_connect_from_the_manager_host(
     server: Path, tmp_path: Path
 ) -> None:
     run_as_root(server, "RENAME USER web@localhost TO web@'192.0.2.1'")
@@ -221,7 +224,7 @@ async def test_login_check_is_skipped_if_account_excludes_manager_host(
     assert try_old_and_new(server) == (True, True)
 
 
-async def test_account_with_other_authentication_plugin_is_not_rotated(
+async def test_account_with_unsupported_authentication_plugin_is_not_rotated(
     server: Path, tmp_path: Path
 ) -> None:
     with install_plugin(server, "auth_ed25519"):
@@ -233,7 +236,7 @@ async def test_account_with_other_authentication_plugin_is_not_rotated(
         assert mariadb_admits(server, "web", "ed")
 
 
-async def test_password_policy_refusal_names_setting_that_allows_rotation(
+async def test_password_policy_error_says_which_setting_would_allow_the_rotation(
     server: Path, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -245,7 +248,7 @@ async def test_password_policy_refusal_names_setting_that_allows_rotation(
         run_as_root(server, "SET GLOBAL strict_password_validation = ON")
 
 
-async def test_hook_refuses_to_rotate_its_own_or_a_locked_account(
+async def test_rotation_hook_refuses_a_locked_account_and_the_account_it_logs_in_with(
     server: Path, tmp_path: Path
 ) -> None:
     own = write_hook(server, tmp_path, account="strongroom@localhost")
@@ -255,7 +258,7 @@ async def test_hook_refuses_to_rotate_its_own_or_a_locked_account(
 
 
 @pytest.mark.threat("T-113")
-async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
+async def test_auth_plugin_that_sends_cleartext_passwords_is_not_loaded_without_tls(
     server: Path, port: int, tmp_path: Path
 ) -> None:
     remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
@@ -269,7 +272,7 @@ async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
         assert "Plugin dialog could not be loaded" in login.reason
 
 
-async def test_client_certificate_is_presented(
+async def test_rotation_hook_presents_its_client_certificate_to_mariadb(
     server: Path, port: int, certificates: Path, tmp_path: Path
 ) -> None:
     run_as_root(server, "ALTER USER strongroom@localhost, web@localhost REQUIRE X509")
@@ -286,7 +289,9 @@ async def test_client_certificate_is_presented(
     )
 
 
-async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, tmp_path):
+async def test_server_certificate_can_be_verified_with_only_the_intermediate_ca(
+    server, port, certificates, tmp_path
+):
     tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.cer"}
     await call_db_hook(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
     assert try_old_and_new(server) == (False, True)

@@ -1,4 +1,4 @@
-"""The hooks for PostgreSQL against a real server that logs every statement."""
+"""Tests the hooks that rotate PostgreSQL passwords, on a real server that logs all statements."""
 
 import shutil
 from collections.abc import Iterator
@@ -61,11 +61,15 @@ def write_hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirecto
 
 
 def can_log_in(server: PostgreSQL, value: str) -> bool:
-    """Try a login with a secret's value: 8 characters of role suffix, then the password."""
+    """Return whether PostgreSQL accepts a login with the secret `value`.
+
+    The first 8 characters of `value` are the suffix of the role's name, and the rest is the
+    password.
+    """
     return server.admits(f"web_{value[:8]}", value[8:])
 
 
-async def test_each_version_has_a_role_until_it_is_retired(
+async def test_each_secret_version_has_its_own_postgresql_role_until_the_version_is_revoked(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -86,10 +90,12 @@ async def test_each_version_has_a_role_until_it_is_retired(
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
-async def test_retire_does_not_drop_unrelated_role_with_matching_name(
+async def test_revoking_a_version_does_not_drop_an_unrelated_role_with_a_matching_name(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    """A value that an operator chose can happen to start with the suffix of another role."""
+    """A version's role is named after the start of its value, so a manual value can match another
+    role.
+    """
     server.query("CREATE ROLE web_archiver LOGIN PASSWORD 'theirs'")
     server.query("CREATE ROLE web_disabled LOGIN VALID UNTIL '-infinity'")
     await call_db_hook(
@@ -99,10 +105,10 @@ async def test_retire_does_not_drop_unrelated_role_with_matching_name(
     assert server.query("SELECT count(*) FROM pg_roles WHERE rolname = 'web_disabled'") == "1"
 
 
-async def test_open_session_survives_retirement_of_its_version(
+async def test_open_database_session_survives_revocation_of_its_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    """A connection pool would fail without its role, so only a later rotation drops the role."""
+    """Dropping a role would break its pooled connections, so that is left to a later rotation."""
     hooks = write_hook(server, tmp_path)
     await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
@@ -115,7 +121,7 @@ async def test_open_session_survives_retirement_of_its_version(
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
-async def test_one_role_hook_sets_new_password_and_rollback_restores_old(
+async def test_single_role_rotation_sets_new_password_and_rollback_restores_the_old_one(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
@@ -129,7 +135,9 @@ async def test_one_role_hook_sets_new_password_and_rollback_restores_old(
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
-async def test_servers_log_has_no_password(server: PostgreSQL, tmp_path: Path, kind: str) -> None:
+async def test_postgresql_server_log_contains_no_password(
+    server: PostgreSQL, tmp_path: Path, kind: str
+):
     """PostgreSQL logs failed statements a second time, so the test also makes a call fail."""
     hooks = write_hook(server, tmp_path, type=kind)
     for action in (*ACCEPTED, HookAction.RETIRE, HookAction.ROLLBACK):
@@ -157,7 +165,7 @@ async def test_password_cannot_inject_sql_or_psql_commands(
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
-async def test_hook_test_changes_nothing_and_reports_wrong_settings(
+async def test_hook_test_command_reports_wrong_settings_without_changing_postgresql(
     server: PostgreSQL, tmp_path: Path, kind: str
 ) -> None:
     state = "SELECT rolname, rolpassword, rolvaliduntil FROM pg_authid ORDER BY 1"
@@ -176,7 +184,7 @@ async def test_hook_test_changes_nothing_and_reports_wrong_settings(
         await write_hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
 
 
-async def test_hook_refuses_secret_other_than_configured(
+async def test_rotation_hook_refuses_a_secret_that_it_is_not_configured_for(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
@@ -193,7 +201,7 @@ def list_version_roles(server: PostgreSQL) -> list[str]:
 async def test_rotation_is_refused_if_pg_hba_would_reject_new_role(
     server: PostgreSQL, tmp_path: Path, has_version: bool
 ) -> None:
-    """The rule covers only the application's database, so a login to `postgres` would succeed."""
+    """A pg_hba.conf rule can cover just one database, so a login to `postgres` proves nothing."""
     server.query("CREATE DATABASE app OWNER web")
     hooks = write_hook(server, tmp_path)
     if has_version:
@@ -214,7 +222,7 @@ async def test_rotation_is_refused_if_pg_hba_would_reject_new_role(
     ("method", "reason"),
     [("reject", "cannot log in as the account"), ("trust", "without a password")],
 )
-async def test_result_is_unchecked_if_pg_hba_uses_trust_or_reject(
+async def test_password_is_reported_as_unverified_if_pg_hba_method_is_trust_or_reject(
     server: PostgreSQL, tmp_path: Path, method: str, reason: str
 ) -> None:
     server.set_hba("local all strongroom scram-sha-256", f"local all all {method}")
@@ -227,7 +235,7 @@ async def test_result_is_unchecked_if_pg_hba_uses_trust_or_reject(
     assert server.admits("web", "second")
 
 
-async def test_role_per_version_hook_refuses_secret_with_ordinary_password(
+async def test_hook_that_creates_a_role_per_version_refuses_a_value_without_role_suffix(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -241,7 +249,7 @@ async def test_role_per_version_hook_refuses_secret_with_ordinary_password(
         await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD[::-1])
 
 
-async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
+async def test_revoking_a_version_reports_leftover_logins_and_the_sql_to_remove_them(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks, lost, pinned = write_hook(server, tmp_path), "l" * 32, "p" * 32
@@ -264,7 +272,9 @@ async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
     assert result == HookResult(open_sessions=0)
 
 
-async def test_version_role_gets_settings_of_main_role(server: PostgreSQL, tmp_path: Path) -> None:
+async def test_role_created_for_a_secret_version_gets_the_settings_of_the_application_role(
+    server: PostgreSQL, tmp_path: Path
+):
     server.query(
         """ALTER ROLE web CONNECTION LIMIT 7;
         ALTER ROLE web SET search_path = '$user', 'Odd, "name''s', public;
@@ -287,7 +297,7 @@ async def test_version_role_gets_settings_of_main_role(server: PostgreSQL, tmp_p
     assert server.query(show, user=f"web_{NEW[:8]}", password=NEW[8:]) == expected
 
 
-async def test_expired_role_is_refused_and_retains_its_password(
+async def test_rotation_of_an_expired_role_is_refused_and_leaves_its_password_unchanged(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     server.query("ALTER ROLE web VALID UNTIL '2001-01-01'")
@@ -310,7 +320,7 @@ async def test_expired_role_is_refused_and_retains_its_password(
     [("password", "refuse", False), ("password", "allow", True), ("scram-sha-256", "refuse", True)],
 )
 @pytest.mark.threat("T-113")
-async def test_password_crosses_the_network_in_clear_only_with_permission(
+async def test_trial_login_sends_password_unencrypted_only_if_configuration_allows_it(
     server: PostgreSQL, tmp_path: Path, method: str, permission: str, is_checked: bool
 ) -> None:
     server.set_hba(

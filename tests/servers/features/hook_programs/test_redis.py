@@ -1,4 +1,4 @@
-"""The hook for Redis, against real servers that save their users to a file."""
+"""Tests the hook that rotates Redis passwords, on real servers that save their users to a file."""
 
 import socket
 from collections.abc import Iterator
@@ -58,7 +58,7 @@ def try_old_and_new(base: Path) -> tuple[bool, bool]:
     return redis_admits(base, "web", OLD), redis_admits(base, "web", NEW)
 
 
-async def test_both_passwords_are_accepted_until_one_is_retired(
+async def test_redis_accepts_old_and_new_password_until_one_is_revoked(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, users = server
@@ -79,7 +79,7 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
     )
 
 
-async def test_hook_test_changes_nothing_and_reports_wrong_settings(
+async def test_hook_test_command_reports_wrong_settings_without_changing_redis(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, users = server
@@ -138,7 +138,10 @@ def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> Ho
 
 
 async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
-    """Assert that `hook test` and prepare fail, rollback succeeds, and no Redis user changes."""
+    """Assert that the `hook test` command and the hook's prepare step both fail with `reason`.
+
+    The hook's rollback step must still succeed, and no Redis user may change.
+    """
     before = query_redis(base, "ACL", "LIST")
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, OLD)
@@ -148,7 +151,7 @@ async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str
     assert query_redis(base, "ACL", "LIST") == before
 
 
-async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: Path) -> None:
+async def test_rotated_passwords_survive_redis_restarts(server: tuple[Path, Path], tmp_path: Path):
     base, _users = server
     hooks = write_hook(base, tmp_path)
     for old, new in (("first", OLD), (OLD, NEW)):
@@ -160,7 +163,7 @@ async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: P
         assert redis_admits(base, "web", new) is True
 
 
-async def test_retire_reports_unknown_passwords_and_open_sessions(
+async def test_revoking_old_password_reports_unknown_passwords_and_open_sessions(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, _users = server
@@ -215,7 +218,7 @@ async def test_config_rewrite_that_would_break_redis_restart_is_refused(
         assert try_old_and_new(base) == (True, False)
 
 
-async def test_remote_config_rewrite_needs_permission_only_at_first_rotation(
+async def test_rewriting_config_of_remote_redis_needs_opt_in_only_for_the_first_rotation(
     tmp_path: Path,
 ) -> None:
     (port,) = find_free_ports(1)
@@ -244,7 +247,9 @@ async def test_aclfile_that_is_a_bind_mount_is_refused(tmp_path: Path) -> None:
         )
 
 
-async def test_replica_needs_permission_and_primary_warns_of_replicas(tmp_path: Path) -> None:
+async def test_rotation_needs_opt_in_on_a_replica_and_warns_on_a_primary_that_has_replicas(
+    tmp_path: Path,
+):
     (port,) = find_free_ports(1)
     with (
         run_redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
@@ -263,7 +268,7 @@ async def test_replica_needs_permission_and_primary_warns_of_replicas(tmp_path: 
         assert "does not copy passwords to its replicas" in result.not_checked_reason
 
 
-async def test_hook_rotates_its_own_user_only_with_separate_password(tmp_path: Path) -> None:
+async def test_rotation_hook_refuses_to_replace_the_password_that_it_logs_in_with(tmp_path: Path):
     with run_redis("maxclients 100") as base:
         query_redis(base, "ACL", "SETUSER", "web", "on", f">{HOOK_PASSWORD}", *RIGHTS)
         hooks = write_hook(base, tmp_path, user="web")
@@ -277,7 +282,10 @@ async def test_hook_rotates_its_own_user_only_with_separate_password(tmp_path: P
 
 
 async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResult, int]:
-    """Rotate over a connection without TLS; count the logins that are not the hook's own."""
+    """Rotate a Redis password without TLS; return the result and the number of trial logins.
+
+    Logins with the rotation hook's own account are not counted.
+    """
     (port,) = find_free_ports(1)
     users = tmp_path / "users.acl"
     users.write_text(f"{USERS[0]}\nuser default on nopass +@all\n")
@@ -293,10 +301,10 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
 
 
 @pytest.mark.control("T-113", without="cluster/features/hook_programs/server.py::Server")
-async def test_password_crosses_the_network_in_clear_only_with_permission(
+async def test_trial_login_sends_password_unencrypted_only_if_configuration_allows_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The control bypasses `cleartext_check`, so that every login check sends the password."""
+    """To prove that it can detect a leak, the test finally patches out `cleartext_check`."""
     result, logins = await count_logins_in_clear(tmp_path)
     assert result.checked is False
     assert logins == 0
@@ -306,7 +314,7 @@ async def test_password_crosses_the_network_in_clear_only_with_permission(
     assert await count_logins_in_clear(tmp_path) == (HookResult(), 3)
 
 
-async def test_client_certificate_is_presented(tmp_path: Path) -> None:
+async def test_rotation_hook_presents_its_client_certificate_to_redis(tmp_path: Path) -> None:
     authority = Authority()
     chain, key = authority.issue(tmp_path, "server", server=True)
     client, client_key = authority.issue(tmp_path, "client", server=False)

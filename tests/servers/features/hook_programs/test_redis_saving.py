@@ -1,4 +1,7 @@
-"""Saving passwords must not break the restart of a Redis with modules, or disable its login."""
+"""Saving rotated passwords to Redis's configuration must not damage that configuration.
+
+A Redis that loads modules must still restart, and its authentication must stay enabled.
+"""
 
 import shutil
 import subprocess
@@ -82,10 +85,10 @@ def write_hook(
 
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize("source", ["arguments", "include"])
-async def test_rotation_is_refused_if_module_is_loaded_by_flag_or_include(
+async def test_rotation_is_refused_if_redis_module_is_loaded_by_command_line_or_included_file(
     module: Path, tmp_path: Path, source: str, is_remote: bool
 ) -> None:
-    """Later rotations are refused too, because Redis may have been upgraded since the first."""
+    """Every rotation is checked, because Redis may have been upgraded since the first one."""
     with run_redis_with_module(module, source, tmp_path) as base:
         hooks = write_hook(base, tmp_path, is_remote=is_remote)
         with pytest.raises(HookFailed, match="modules") as refusal:
@@ -100,7 +103,7 @@ async def test_rotation_is_refused_if_module_is_loaded_by_flag_or_include(
 
 
 @pytest.mark.parametrize("source", ["file", "command"])
-async def test_rotation_works_if_module_is_loaded_by_main_file_or_command(
+async def test_rotation_works_if_redis_module_is_loaded_by_main_config_file_or_at_runtime(
     module: Path, tmp_path: Path, source: str
 ) -> None:
     with run_redis_with_module(module, source, tmp_path) as base:
@@ -112,7 +115,7 @@ async def test_rotation_works_if_module_is_loaded_by_main_file_or_command(
 
 
 @pytest.mark.parametrize(("source", "is_remote"), [("arguments", False), ("file", True)])
-async def test_with_rewrite_allowed_hook_test_warns_and_only_rotation_saves(
+async def test_hook_test_command_warns_about_redis_modules_without_rewriting_the_config_file(
     module: Path, tmp_path: Path, source: str, is_remote: bool
 ) -> None:
     with run_redis_with_module(module, source, tmp_path) as base:
@@ -124,14 +127,16 @@ async def test_with_rewrite_allowed_hook_test_warns_and_only_rotation_saves(
         assert (base / "redis.conf").read_text() != before
 
 
-async def test_with_rewrite_allowed_hook_test_warns_of_included_users(tmp_path: Path) -> None:
+async def test_hook_test_command_warns_if_config_to_be_rewritten_includes_a_file_of_users(
+    tmp_path: Path,
+):
     (tmp_path / "users.conf").write_text("\n".join(USERS))
     with run_redis(f"include {tmp_path}/users.conf") as base:
         result = await run_hook_test(write_hook(base, tmp_path, config_rewrite="allow"), OLD)
         assert "users" in result.warning
 
 
-async def test_advised_aclfile_keeps_requirepass_and_lets_the_hook_work(
+async def test_suggested_switch_to_an_acl_file_keeps_requirepass_and_makes_rotation_work(
     module: Path, tmp_path: Path
 ) -> None:
     users = tmp_path / "users.acl"

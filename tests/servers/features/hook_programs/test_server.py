@@ -30,7 +30,7 @@ def test_local_address_needs_no_ca_file(tmp_path: Path, address: str) -> None:
 
 @pytest.mark.threat("T-38")
 @pytest.mark.parametrize("address", ["db.example", "192.0.2.1:6379", "localhost.example"])
-def test_remote_address_without_tls_needs_explicit_empty_ca_file(
+def test_remote_database_without_tls_requires_ca_file_setting_to_be_explicitly_empty(
     tmp_path: Path, address: str
 ) -> None:
     assert "db.toml lacks ca_file" in find_problem(tmp_path, address=address)
@@ -71,7 +71,7 @@ def test_password_file_readable_by_group_is_refused(tmp_path: Path) -> None:
         hooks.check("db")
 
 
-def test_hook_check_refuses_secret_other_than_configured(tmp_path: Path) -> None:
+def test_checking_a_rotation_hook_fails_for_a_secret_that_it_is_not_configured_for(tmp_path: Path):
     hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     hooks.check("db", "db-password")
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
@@ -87,7 +87,7 @@ def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: by
 
 
 def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
-    """The listing would advise making such a file executable, which would expose its secret."""
+    """The list of hooks would advise making a password file executable, which would expose it."""
     directory = tmp_path / "hooks"
     hooks = write_hook_config(directory, **FIELDS, password_file="login")
     (directory / "login").write_text("x")
@@ -102,7 +102,7 @@ def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
     assert listed.keys() == {"db", "broken", "forgotten"}
 
 
-def test_database_hook_is_refused_without_hook_programs_feature(tmp_path):
+def test_database_rotation_hook_is_refused_if_the_hook_programs_feature_is_absent(tmp_path):
     assert find_problem(tmp_path) == ""
     with pytest.raises(HookFailed):
         HookDirectory(tmp_path / "hooks").check("db")

@@ -38,7 +38,7 @@ async def test_login_outside_required_groups_or_domains_is_refused(cluster, monk
 
 
 @pytest.mark.threat("T-156")
-async def test_admins_of_a_replaced_group_are_demoted_at_once(cluster):
+async def test_changing_the_admin_group_demotes_members_of_the_old_group_at_once(cluster):
     await cluster.connect(admin_group="old")
     for number in range(2 * DEMOTIONS_PER_WRITE + 1):
         await cluster.login(f"p{number}", groups=["old"])

@@ -20,7 +20,9 @@ async def directory(cluster, tmp_path):
         yield directory
 
 
-async def test_admitting_ldap_operator_at_oidc_provider_needs_subject(cluster, directory):
+async def test_moving_an_operator_from_ldap_to_oidc_requires_specifying_the_oidc_subject(
+    cluster, directory
+):
     login = await directory.login("bob")
     warnings = await cluster.connect()
     assert any("--subject" in warning and warning.endswith(": bob") for warning in warnings)
@@ -32,7 +34,9 @@ async def test_admitting_ldap_operator_at_oidc_provider_needs_subject(cluster, d
     assert directory.get_access(login) is None
 
 
-async def test_admitted_ldap_operator_is_matched_by_oidc_name_claim(cluster, directory):
+async def test_operator_moved_from_ldap_to_oidc_is_recognised_by_the_configured_name_claim(
+    cluster, directory
+):
     await directory.login("bob")
     warnings = await cluster.connect(name_claim="preferred_username")
     assert not any("--subject" in warning for warning in warnings)
@@ -50,7 +54,7 @@ async def test_switch_between_ldap_and_oidc_warns_of_old_logins_and_groups(clust
         assert groups.endswith(": web") is True
 
 
-async def test_deleted_ldap_user_stays_in_status_after_switch_to_oidc(cluster, directory):
+async def test_status_still_reports_a_deleted_ldap_user_after_switching_to_oidc(cluster, directory):
     carol = directory.server.add_person("carol")
     await directory.login("carol")
     directory.server.delete(carol)

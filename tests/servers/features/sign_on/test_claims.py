@@ -27,7 +27,7 @@ def test_claim_path_finds_nested_claims_and_names_with_dots():
     assert [find_claim(claims, path) for path in paths] == [1, 2, 4, None, None]
 
 
-def test_userinfo_adds_claims_and_replaces_none():
+def test_userinfo_response_adds_claims_but_never_overrides_those_of_the_id_token():
     who = read_claims({"email": "a@x.org", "groups": None}, {"email": "b@x.org", "groups": ["web"]})
     assert who.claim.value == "a@x.org"
     assert who.groups == ("web",)
@@ -47,20 +47,22 @@ def test_userinfo_adds_claims_and_replaces_none():
         ({"email_verified": True}, {"email": "a@x.org"}, False),
     ],
 )
-def test_email_verified_applies_only_to_email_from_same_source(own, userinfo, is_verified):
+def test_email_verified_claim_applies_only_to_the_email_in_the_same_token_or_userinfo(
+    own, userinfo, is_verified
+):
     who = read_claims(own, userinfo)
     assert who.claim.verified == is_verified
     assert who.domain == ("x.org" if is_verified else "")
 
 
-def test_email_verified_does_not_verify_another_name_claim():
+def test_email_verified_claim_does_not_verify_a_user_name_taken_from_another_claim():
     claims = {"nick": "a@x.org", "email": "b@y.org", "email_verified": True}
     who = read_claims(claims, name_claim="nick")
     assert who.claim.verified is False
     assert who.domain == "y.org"
 
 
-def test_google_account_without_hd_claim_has_no_domain():
+def test_google_account_without_hosted_domain_claim_has_no_domain():
     claims = {"email": "a@x.org", "email_verified": True}
     assert read_claims(claims, issuer=GOOGLE).domain == ""
     assert read_claims({**claims, "hd": "x.org"}, issuer=GOOGLE).domain == "x.org"

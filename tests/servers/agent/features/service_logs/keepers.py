@@ -1,4 +1,7 @@
-"""Runs the agent's log service against fake log keepers that listen on real sockets."""
+"""Helpers that test the agent's log collection against fake log keepers on real sockets.
+
+A log keeper is the process that stores a program's recent output.
+"""
 
 import asyncio
 import json
@@ -95,9 +98,10 @@ async def run_log_service(directory: Path) -> AsyncIterator[Node]:
 def serve_fake_keeper(
     path: Path, *lines: Line, raw: bytes | None = None, size: int | None = None
 ) -> Iterator[None]:
-    """Serve a fake log keeper that returns the `lines` newer than each request's cursor.
+    """Serve a fake log keeper (the process that stores a program's output) on the socket `path`.
 
-    `raw` replaces the response's body, and `size` the length that its header announces.
+    It returns the `lines` that are newer than each request's cursor. To fake a malformed response,
+    `raw` overrides the body, and `size` overrides the length in the header.
     """
     with socket.socket(socket.AF_UNIX) as listening, short_address(path) as address:
         listening.bind(address)

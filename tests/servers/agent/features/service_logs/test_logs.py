@@ -1,4 +1,4 @@
-"""Tests how the agent collects lines from log keepers when a manager requests a service's logs."""
+"""Tests how the agent collects its programs' output when a manager requests a service's logs."""
 
 import asyncio
 import math
@@ -65,7 +65,7 @@ async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) ->
 async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enabled(
     node: Node, service_id: str
 ) -> None:
-    """The service's assignment decides, regardless of which sockets are in the log directory."""
+    """A socket in the log directory is not enough: the manager must have enabled the logs."""
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         chunk = await node.request_logs(service_id)
         assert chunk.lines == ()
@@ -74,7 +74,7 @@ async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enable
 
 
 @pytest.mark.threat("T-54")
-async def test_logs_exclude_removed_service_with_same_name(node: Node) -> None:
+async def test_service_logs_omit_lines_of_a_removed_service_that_had_the_same_name(node: Node):
     for name in ("web", "v" * 26):
         (node.logs_dir.parent / name).mkdir()
     with (
@@ -90,8 +90,8 @@ async def test_logs_exclude_removed_service_with_same_name(node: Node) -> None:
 
 
 @pytest.mark.threat("T-54")
-async def test_secret_delivered_after_it_was_logged_is_redacted(node: Node) -> None:
-    """The log keeper redacted only the values it knew then, so the agent redacts again."""
+async def test_value_that_was_logged_before_it_was_delivered_as_a_secret_is_redacted(node: Node):
+    """A secret can arrive after a line was stored, so the agent redacts again on reading."""
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "it is hunter22")):
         assert list_texts(await node.request_logs()) == ["it is [redacted]"]
 
@@ -132,7 +132,7 @@ async def test_paging_through_logs_returns_every_line_once(node: Node) -> None:
         assert seen == [str(number) for number in range(25)]
 
 
-async def test_dead_and_malformed_log_keepers_are_skipped(node: Node) -> None:
+async def test_log_sockets_that_are_dead_or_send_malformed_responses_are_skipped(node: Node):
     with socket.socket(socket.AF_UNIX) as dead, short_address(node.logs_dir / "1.sock") as address:
         dead.bind(address)
     (node.logs_dir / "other").touch()
@@ -145,7 +145,7 @@ async def test_dead_and_malformed_log_keepers_are_skipped(node: Node) -> None:
     assert not (node.logs_dir / "1.sock").exists()
 
 
-async def test_unresponsive_log_keeper_times_out_and_keeps_its_socket(node: Node) -> None:
+async def test_unresponsive_log_socket_times_out_but_is_not_deleted(node: Node) -> None:
     path = node.logs_dir / "1.sock"
     with socket.socket(socket.AF_UNIX) as mute, short_address(path) as address:
         mute.bind(address)
@@ -156,8 +156,10 @@ async def test_unresponsive_log_keeper_times_out_and_keeps_its_socket(node: Node
 
 
 @pytest.mark.parametrize("size", [0, 3])
-async def test_log_cursor_does_not_advance_after_truncated_keeper_response(node: Node, size: int):
-    """A first request, which has no cursor, still gets the lines of the other log keepers."""
+async def test_log_cursor_does_not_advance_after_truncated_response_from_a_log_socket(
+    node: Node, size: int
+):
+    """A request without a cursor still returns the lines from the service's other log sockets."""
     cursor_s = node.now() - 5
     with (
         serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")),
@@ -175,7 +177,7 @@ async def test_log_cursor_does_not_advance_after_truncated_keeper_response(node:
     assert list(node.logs_dir.iterdir()) == [node.logs_dir / "3.sock"]
 
 
-async def test_log_cursor_does_not_advance_when_read_deadline_skips_keepers(node: Node) -> None:
+async def test_log_cursor_does_not_advance_if_a_timeout_leaves_some_log_sockets_unread(node: Node):
     node.clock.step_s = service_logs.READ_S
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         chunk = await node.request_logs(after_s=1.0)
@@ -184,7 +186,7 @@ async def test_log_cursor_does_not_advance_when_read_deadline_skips_keepers(node
         assert chunk.error == "unavailable"
 
 
-async def test_remaining_log_keepers_are_skipped_after_read_deadline(node: Node) -> None:
+async def test_remaining_log_sockets_are_skipped_once_the_read_deadline_has_passed(node: Node):
     queried = math.ceil(service_logs.READ_S) - 1
     with ExitStack() as stack:
         for number in range(KEEPERS):
@@ -195,8 +197,8 @@ async def test_remaining_log_keepers_are_skipped_after_read_deadline(node: Node)
         assert len(service_logs._list_sockets(node.logs_dir)) == KEEPERS
 
 
-async def test_directory_named_like_keeper_socket_does_not_break_log_reads(node: Node) -> None:
-    """The directory refuses connections like a dead socket, but cannot be unlinked."""
+async def test_directory_named_like_a_log_socket_does_not_break_reading_of_logs(node: Node) -> None:
+    """The agent unlinks log sockets that refuse connections, but unlinking a directory fails."""
     (node.logs_dir / "1.sock").mkdir()
     with serve_fake_keeper(node.logs_dir / "2.sock", build_line(node.now() - 1, "a")):
         assert list_texts(await node.request_logs()) == ["a"]
@@ -215,10 +217,10 @@ async def test_flood_of_log_requests_does_not_affect_other_service(node: Node) -
 
 
 @pytest.mark.threat("T-59")
-async def test_slow_log_keepers_do_not_delay_logs_of_other_service(
+async def test_unresponsive_log_sockets_do_not_delay_logs_of_another_service(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ten services have log keepers that never respond, as if their programs flooded the log."""
+    """A program that floods its log can make its log socket stop responding."""
     monkeypatch.setattr(service_logs, "KEEPER_S", TIMEOUT_S)
     monkeypatch.setattr(service_logs, "READ_S", TIMEOUT_S)
     slow = [letter * 26 for letter in "abcdefghij"]

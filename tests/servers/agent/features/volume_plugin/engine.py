@@ -1,4 +1,4 @@
-"""A container engine's calls to the plugin, as Docker 20.10 and 28 send them."""
+"""Helpers that send requests to the agent's volume plugin, as Docker 20.10 and 28 do."""
 
 import asyncio
 import json

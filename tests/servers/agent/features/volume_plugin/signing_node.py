@@ -65,7 +65,11 @@ class Node:
         return {"ImageManifestDescriptor": {"digest": manifest}} if manifest else {}
 
     def store(self, *teams, files=(("a", 1),), **changes) -> None:
-        """Set the service on the fake manager. Without `teams`, it has no signing policy."""
+        """Define the test service on the fake manager.
+
+        `teams` are the teams that must sign its container image. Without any, no signature is
+        needed.
+        """
         signing = wire.SigningPolicy(teams) if teams else None
         red = build_service_assignment("red", *files, uid=UID)
         red = msgspec.structs.replace(red, **{"signing": signing, **changes})
@@ -80,7 +84,11 @@ class Node:
 
     @asynccontextmanager
     async def run_agent(self, **changes) -> AsyncIterator[None]:
-        """Run the agent. Without config `changes`, wait until it applies the assignment."""
+        """Run the agent, with `changes` applied to its configuration.
+
+        If there are no `changes`, also wait until the agent has applied what the manager assigned
+        to it.
+        """
         count = len(self.manager.acks)
         self.config.docker_plugin.unlink(missing_ok=True)
         async with run_agent(replace(self.config, **changes)):
@@ -101,7 +109,7 @@ class Node:
         return str(response["Err"])
 
     def values(self) -> set[bytes]:
-        """Return the values anywhere in the volume, in superseded generations too."""
+        """Return all secret values in the volume, including those in old versions of its files."""
         assert self.path.is_mount()
         files = (path for path in self.path.glob("..[0-9]*/*") if not path.name.startswith(".."))
         return {path.read_bytes() for path in files}

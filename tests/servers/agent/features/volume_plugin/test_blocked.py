@@ -137,7 +137,7 @@ async def test_mount_waits_for_unreachable_manager_only_with_wait_option(config)
 
 @pytest.mark.threat("T-116")
 @pytest.mark.control("T-116", without="agent/features/volume_plugin/blocked.py::_is_about_volumes")
-async def test_agent_starts_only_containers_blocked_by_its_volumes(
+async def test_agent_starts_only_containers_that_failed_to_mount_a_strongroom_volume(
     config, manager, engine, monkeypatch
 ) -> None:
     others = [
@@ -176,7 +176,9 @@ async def test_agent_starts_only_containers_blocked_by_its_volumes(
         await poll_until(lambda: engine.containers["broken"].status == "running")
 
 
-async def test_plugin_not_found_error_of_container_is_replaced_by_unlock_advice(config, engine):
+async def test_container_start_is_retried_so_its_plugin_not_found_error_becomes_advice_to_unlock(
+    config, engine
+):
     async with serve_peer(TlsPeer()) as manager:
         enrol_agent(config, manager)
     async with run_agent(config):
@@ -189,7 +191,9 @@ async def test_plugin_not_found_error_of_container_is_replaced_by_unlock_advice(
         assert container.starts == 1
 
 
-async def test_blocked_container_starts_although_docker_volume_list_hangs(config, manager, engine):
+async def test_container_waiting_for_secrets_starts_even_if_listing_docker_volumes_hangs(
+    config, manager, engine
+):
     engine.lists_volumes.clear()
     container = engine.add("db")
     async with run_agent(config):
@@ -211,7 +215,9 @@ async def test_container_start_is_not_retried_after_unrelated_error(config, mana
         assert container.starts == 1
 
 
-async def test_container_stays_blocked_until_its_subpath_file_arrives(config, manager, engine):
+async def test_container_that_mounts_one_file_of_a_volume_is_not_started_until_that_file_exists(
+    config, manager, engine
+):
     async with run_agent(config):
         await create_volume(config, wait="0")
         await assign(manager, RED)

@@ -33,7 +33,7 @@ def short_probation(monkeypatch):
 
 
 def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
-    """Return a fake with one volume, which each container uses while it is listed in `pids`."""
+    """Return a fake of the agent's volumes: one volume, used by the containers listed in `pids`."""
     return SimpleNamespace(
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
@@ -157,14 +157,14 @@ async def test_container_stopped_while_restart_is_queued_is_not_restarted(node) 
     assert node.restarted == ["a", "b"]
 
 
-async def test_container_that_stops_while_the_engine_hangs_stays_down(node) -> None:
+async def test_container_that_stops_while_docker_hangs_is_not_restarted(node) -> None:
     node.on_inspect = lambda _: node.pids.pop("a", None)
     async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["b", "c"]
 
 
-async def test_second_change_restarts_again_only_already_restarted_containers(node) -> None:
+async def test_file_change_during_restarts_adds_no_second_restart_for_containers_still_queued(node):
     node.on_restart = lambda _: node.restarted == ["a"] and node.containers.notify([VOLUME])
     async with node.run_agent():
         await node.change_files()
@@ -229,7 +229,7 @@ async def test_sidecar_is_restarted_once_after_container_whose_network_it_shares
 
 
 @pytest.mark.threat("T-215")
-async def test_one_off_stopped_and_unaffected_sidecars_are_not_restarted(node) -> None:
+async def test_sidecar_is_not_restarted_if_it_is_one_off_or_stopped_or_unaffected(node) -> None:
     node.join_networks(job="a", stopped="a", b="owner", behind="b", via_host="c", x="y", y="x")
     node.modes["c"] = HostConfig("host")
     node.one_off.add("job")
@@ -290,7 +290,7 @@ async def test_sidecar_is_restarted_again_when_main_container_recovers_from_cras
     assert node.restarted == ["a", "x", "b", "c", "x"]
 
 
-async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node):
+async def test_crashed_container_and_its_sidecar_are_still_reported_after_secret_rollback(node):
     node.modes["b"] = HostConfig(pid_mode="container:a")
     async with node.run_agent():
         await node.change_files()
@@ -301,7 +301,7 @@ async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(n
         assert "`docker start a b`" in node.get_error()
 
 
-async def test_missed_restart_is_reported_until_the_container_has_started_again(node) -> None:
+async def test_container_that_agent_cannot_restart_is_reported_until_someone_restarts_it(node):
     async with node.run_agent(has_socket=False):
         await node.change_files()
         assert "--engine-socket" in node.get_error()
@@ -359,7 +359,7 @@ async def test_reported_restart_status_tracks_container_state(states, expected, 
     assert [notice for notice, _ in groupby(seen)] == [RESTARTING, UNPROVEN, *expected]
 
 
-async def test_files_that_arrive_before_the_container_need_no_restart(node) -> None:
+async def test_container_started_after_its_secret_files_arrived_is_not_restarted(node) -> None:
     node.pids.clear()
     async with node.run_agent(has_socket=False):
         await node.change_files()

@@ -1,4 +1,4 @@
-"""The agent defers a volume's change signal until the container has a handler for it."""
+"""The agent signals a container about changed secrets only once it has a handler for the signal."""
 
 import asyncio
 import signal

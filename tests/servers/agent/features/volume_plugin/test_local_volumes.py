@@ -29,7 +29,7 @@ REPAIR = ["docker volume rm shop_red", "docker compose up -d"]
         ({f"script-{number}": {} for number in range(25)}, []),
     ],
 )
-async def test_local_volume_with_same_name_is_reported_with_repair_commands(
+async def test_local_volume_named_like_a_strongroom_volume_is_reported_with_repair_commands(
     monkeypatch, containers, expected
 ):
     monkeypatch.setattr(blocked, "POLL_S", 0.01)

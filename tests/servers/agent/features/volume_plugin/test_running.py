@@ -74,7 +74,7 @@ def test_internal_docker_mount_does_not_count_as_volume_use(machine, place):
 
 
 @pytest.mark.parametrize("command", [OWN_PIDS, HOST_PIDS])
-def test_container_is_found_once_by_its_first_process(machine, command):
+def test_container_with_several_processes_is_listed_once_with_its_main_process(machine, command):
     first = machine.start("app", command, VOLUME)
     machine.start("app", f"nsenter --mount --target {first}")
     machine.start("app", OWN_PIDS, VOLUME)

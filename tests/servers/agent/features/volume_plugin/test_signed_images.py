@@ -1,4 +1,7 @@
-"""Tests that only signed images get a volume's files. tests/systems uses real engines."""
+"""Tests that only containers with signed images get a volume's secret files.
+
+Docker is faked here. The tests in tests/systems use real container engines.
+"""
 
 import asyncio
 from dataclasses import replace
@@ -62,7 +65,7 @@ async def test_unsigned_image_gets_no_mount(node: Node, monkeypatch) -> None:
         assert await node.start("moved", BAD) == ""
 
 
-async def test_image_needs_signature_of_each_team_on_any_of_its_digests(node: Node) -> None:
+async def test_every_required_team_must_have_signed_at_least_one_digest_of_the_image(node: Node):
     node.store(build_team(PUSHED), build_team(OTHER, name="security"))
     node.repository_digests[GOOD] = [f"registry.example/app@{PUSHED}"]
     async with node.run_agent():
@@ -76,7 +79,9 @@ async def test_image_needs_signature_of_each_team_on_any_of_its_digests(node: No
 
 
 @pytest.mark.threat("T-117")
-async def test_signed_manifest_admits_rebuilds_and_signed_index_admits_all_platforms(node: Node):
+async def test_image_may_mount_volume_if_its_manifest_or_its_multi_platform_index_is_signed(
+    node: Node,
+):
     node.store(build_team(GOOD, AMD64))
     node.manifests = {"first": AMD64, "first-arm": ARM64, "again": AMD64, "again-arm": ARM64}
     async with node.run_agent():
@@ -91,10 +96,13 @@ async def test_signed_manifest_admits_rebuilds_and_signed_index_admits_all_platf
 
 
 @pytest.mark.parametrize(("before", "after"), [({}, {"web": AMD64}), ({"web": AMD64}, {})])
-async def test_withdrawn_signature_wipes_volume_if_manifest_digest_appears_or_vanishes(
+async def test_withdrawing_signature_wipes_volume_even_if_docker_now_reports_other_image_digests(
     node, before, after
 ) -> None:
-    """Whether the image's manifest digest is known depends on the agent and Docker versions."""
+    """Only some versions of Docker and the agent know an image's manifest digest.
+
+    So that digest can appear or vanish while a container runs.
+    """
     node.store(build_team(GOOD))
     node.manifests = before
     async with node.run_agent():
@@ -105,7 +113,7 @@ async def test_withdrawn_signature_wipes_volume_if_manifest_digest_appears_or_va
         assert node.values() == set()
 
 
-async def test_withdrawn_signature_wipes_volume_before_ack_and_signing_refills_it(node: Node):
+async def test_withdrawing_image_signature_wipes_volume_and_signing_again_refills_it(node: Node):
     node.store(build_team(GOOD, OTHER))
     async with node.run_agent():
         assert await node.start("old", OTHER) == await node.start("web", GOOD) == ""
@@ -164,7 +172,7 @@ async def test_secret_with_signing_policy_never_reaches_unverified_container(
         assert B_1 in node.values()
 
 
-async def test_new_secret_is_delivered_only_after_added_team_signs_image(node: Node) -> None:
+async def test_new_secret_is_withheld_until_a_newly_required_team_signs_the_image(node: Node):
     both = [("a", 1), ("b", 1)]
     node.store(build_team(GOOD, OTHER))
     async with node.run_agent():
@@ -182,7 +190,9 @@ async def test_new_secret_is_delivered_only_after_added_team_signs_image(node: N
         assert node.values() == {A_1}
 
 
-async def test_lost_signature_keeps_running_containers_files_but_blocks_starts(node: Node) -> None:
+async def test_missing_image_signature_blocks_new_containers_but_running_ones_keep_their_files(
+    node: Node,
+):
     node.store(build_team(GOOD))
     async with node.run_agent():
         await node.start("web", GOOD)
@@ -195,7 +205,9 @@ async def test_lost_signature_keeps_running_containers_files_but_blocks_starts(n
         assert (node.path / "a").read_bytes() == A_2
 
 
-async def test_unresponsive_docker_blocks_starts_but_not_rotation_or_wipe(node: Node, monkeypatch):
+async def test_unresponsive_docker_blocks_container_starts_but_not_updating_or_wiping_files(
+    node: Node, monkeypatch
+):
     monkeypatch.setattr(signed_images, "ENGINE_TIMEOUT_S", 0.5)
     node.store(build_team(GOOD, OTHER))
     async with node.run_agent():
@@ -208,7 +220,7 @@ async def test_unresponsive_docker_blocks_starts_but_not_rotation_or_wipe(node: 
         await poll_until(lambda: not node.values())
 
 
-async def test_allow_empty_does_not_bypass_image_signature_check(node: Node) -> None:
+async def test_allow_empty_volume_option_does_not_bypass_image_signature_check(node: Node) -> None:
     options = {"allow-empty": "true", "wait": "0"}
     async with node.run_agent():
         assert await node.start("early", BAD, **options) == ""
@@ -227,7 +239,9 @@ async def test_allow_empty_does_not_bypass_image_signature_check(node: Node) -> 
         assert "is held" in await node.start("web", GOOD, **options)
 
 
-async def test_restarted_agent_without_manager_enforces_signing_or_wipes_files(node: Node) -> None:
+async def test_agent_restarted_without_a_manager_still_keeps_secrets_from_unsigned_images(
+    node: Node,
+):
     node.store(build_team(GOOD))
     async with node.run_agent():
         await node.start("web", GOOD)
@@ -247,7 +261,9 @@ async def test_restarted_agent_without_manager_enforces_signing_or_wipes_files(n
         assert not (node.config.mount_root / "red").exists()
 
 
-async def test_agent_announces_signed_images_only_with_plugin_and_engine_socket(node: Node) -> None:
+async def test_agent_advertises_signature_checking_only_with_volume_plugin_and_docker_socket(
+    node: Node,
+):
     hellos = []
     receive = node.manager.receive
 
@@ -283,7 +299,10 @@ except OSError as error:
 
 
 async def _read_as_service(node: Node) -> list[str]:
-    """Return what the service's uid gets from its socket, from Vault's API and from its files."""
+    """Try to read secrets as the service's uid in three ways, and return the results.
+
+    The ways are the service's socket, the agent's Vault-compatible API, and the secret files.
+    """
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         PYTHON, "-I", "-c", _READ, node.config.run_dir,
@@ -296,7 +315,7 @@ async def _read_as_service(node: Node) -> list[str]:
 
 @pytest.mark.threat("T-119")
 @pytest.mark.control("T-119", without="agent/workload/local_api.py::LocalApi.explain_refusal")
-async def test_signing_policy_blocks_all_access_to_secrets_except_volumes(
+async def test_service_that_requires_signed_images_gets_secrets_only_through_volumes(
     node: Node, monkeypatch, tmp_path: Path
 ) -> None:
     run_dir, plugin = node.config.run_dir, node.config.docker_plugin
@@ -321,7 +340,9 @@ async def test_signing_policy_blocks_all_access_to_secrets_except_volumes(
         assert (await call(plugin, "SecretProvider.GetSecret", **swarm))["Value"]
 
 
-async def test_health_and_on_change_commands_do_not_run_under_signing_policy(node: Node) -> None:
+async def test_health_and_on_change_commands_do_not_run_if_service_requires_signed_images(
+    node: Node,
+):
     reports = []
     receive = node.manager.receive
 
@@ -342,8 +363,8 @@ async def test_health_and_on_change_commands_do_not_run_under_signing_policy(nod
     assert "does not run under a signing policy" in last[wire.OnChangeResult].error
 
 
-async def test_volume_gets_files_of_new_service_with_same_name(node: Node) -> None:
-    """The replacement is easy to miss, as the new tmpfs usually reuses the old device number."""
+async def test_volume_gets_new_files_when_its_service_is_recreated_under_the_same_name(node: Node):
+    """A recreated service is easy to miss, as its tmpfs usually gets the old device number."""
     node.store()
     async with node.run_agent():
         await node.start("web", GOOD)

@@ -116,7 +116,7 @@ async def test_file_hidden_by_another_mount_is_reported_only_for_that_container(
 
 
 @pytest.mark.parametrize("cause", list(Cause))
-def test_stale_file_report_with_advice_fits_error_length_limit(cause):
+def test_error_message_about_stale_files_fits_the_length_limit_including_its_advice(cause):
     found = [UnreadFile(f"{number:064x}"[::-1], cause, "t" * 128) for number in range(1000)]
     text = describe_unread_files(found, is_restarting=False)
     assert len(text) <= ERROR_LENGTH

@@ -1,4 +1,7 @@
-"""Tests the workload socket inside a Docker volume. tests/systems uses a real container."""
+"""Tests the socket in a Docker volume through which a container can request its secrets.
+
+The container is faked here. The tests in tests/systems use a real one.
+"""
 
 import asyncio
 import stat
@@ -26,7 +29,7 @@ pytestmark = pytest.mark.needs_root
 
 
 async def read(node, name="a"):
-    """Return the status and the value that a Vault client gets."""
+    """Request the secret `name` as a Vault client would; return the HTTP status and the value."""
     status, body = await asyncio.to_thread(get, node.path / ".workload.sock", f"/v1/secret/{name}")
     return status, body["data"]["value"].encode() if status == 200 else None
 
@@ -55,7 +58,7 @@ async def test_volume_socket_serves_current_values_across_agent_restart(node):
 
 
 @pytest.mark.threat("T-173")
-async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(node):
+async def test_open_connection_gets_no_secrets_after_the_image_signature_is_withdrawn(node):
     request = b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n"
     node.config = replace(node.config, keep_alive=("red",))
     node.store(build_team(GOOD))
@@ -70,7 +73,7 @@ async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(nod
 
 
 @pytest.mark.threat("T-173")
-async def test_volume_socket_keeps_connections_only_for_keep_alive_services(node):
+async def test_volume_socket_allows_http_keep_alive_only_for_services_configured_for_it(node):
     async def stays_open():
         client = Client(node.path / ".workload.sock")
         with client.socket:
@@ -100,7 +103,9 @@ async def test_a_volume_has_no_socket_by_default(node):
 @pytest.mark.control(
     "T-168", without="agent/features/volume_plugin/volumes.py::find_copied_service"
 )
-async def test_unsigned_container_reads_socket_only_if_volume_check_is_disabled(node, monkeypatch):
+async def test_unsigned_container_gets_secrets_from_socket_only_if_safety_check_is_patched_out(
+    node, monkeypatch
+):
     node.store(build_team(GOOD))
     async with node.run_agent():
         assert await node.start("app", GOOD, socket="true") == ""

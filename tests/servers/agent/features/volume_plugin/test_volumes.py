@@ -58,7 +58,10 @@ async def test_volume_has_current_files_of_service_with_requested_owner_and_mode
 async def test_volume_file_owner_is_shifted_under_userns_remap(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """The test poses as Docker with `userns-remap` by holding Docker's metadata.db open."""
+    """The agent finds the Docker daemon by its open metadata.db, so the test opens that file.
+
+    This lets the test pose as a daemon that runs with `userns-remap`.
+    """
     data = config.data_dir / "100000.200000" / "volumes"
     async with run_agent(config):
         path = await mount_volume(config, uid="999", gid="5", mode="0400")
@@ -106,7 +109,7 @@ async def test_nobody_but_root_and_the_container_reads_a_volume(
 
 @pytest.mark.threat("T-80")
 @pytest.mark.control("T-80", without="agent/features/volume_plugin/volumes.py::Volumes.follow")
-async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
+async def test_agent_wipes_the_volume_before_it_acknowledges_the_eviction_of_its_node(
     config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with run_agent(config):
@@ -132,7 +135,7 @@ async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
         assert A_1 in _read_all_files(path)
 
 
-async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
+async def test_volume_is_wiped_when_the_lease_on_its_secrets_expires(config: AgentConfig) -> None:
     assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
     async with serve_peer(TlsPeer(assigned)) as manager:
@@ -146,8 +149,10 @@ async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
             assert (path / "b").exists()
 
 
-async def test_lease_expiry_keeps_other_files_of_nearly_full_volume(config: AgentConfig) -> None:
-    """Each file takes one page, so the tmpfs has no room for a copy of the remaining files."""
+async def test_expiry_of_one_secret_keeps_the_other_files_even_if_volume_is_nearly_full(
+    config: AgentConfig,
+):
+    """Removing an expired file must work without space on the tmpfs to copy the remaining files."""
     config = replace(config, size_bytes=SIZE)
     others = [(f"b{number}", 1) for number in range(6)]
     assigned = build_service_assignment("red", ("a", 1), *others, uid=61001, leases={"a": None})
@@ -167,7 +172,7 @@ async def test_lease_expiry_keeps_other_files_of_nearly_full_volume(config: Agen
 
 
 @pytest.mark.threat("T-210")
-async def test_volume_with_read_error_loses_only_detached_file_and_recovers(
+async def test_volume_update_that_hits_a_read_error_still_erases_secret_removed_from_service(
     config: AgentConfig,
     manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
@@ -226,7 +231,7 @@ async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_
     assert config.docker_plugin.exists() is is_taken_over
 
 
-async def test_allow_empty_volume_mounts_empty_and_is_filled_later(
+async def test_volume_with_allow_empty_option_is_mounted_empty_and_filled_later(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
@@ -301,7 +306,9 @@ async def test_swarm_secret_provider_finds_secret_by_service_name(
         assert "not placed on this node" in str(other["Err"])
 
 
-async def test_docker_plugin_setting_is_refused_without_kernel_mounts(config: AgentConfig) -> None:
+async def test_docker_plugin_setting_is_refused_unless_agent_creates_its_own_tmpfs_mounts(
+    config: AgentConfig,
+):
     from strongroom.agent.config import MountKind
     from strongroom.cluster.protocol.errors import InvalidRequest
 

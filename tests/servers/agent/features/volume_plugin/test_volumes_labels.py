@@ -1,4 +1,7 @@
-"""A volume or command can require a label, so that another service of that name is refused."""
+"""A volume or command can require that its service has a certain label.
+
+It then refuses an unrelated service that merely has the same name.
+"""
 
 import json
 
@@ -71,7 +74,9 @@ async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
         assert (path / "a").read_bytes() == A_2
 
 
-async def test_labels_omitted_by_older_manager_stay_valid_until_spec_changes(config, manager):
+async def test_agent_keeps_service_labels_that_an_older_manager_omits_until_the_spec_changes(
+    config, manager
+):
     async with run_agent(config):
         await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)

@@ -8,7 +8,7 @@ from strongroom.agent.features.volume_plugin.volumes import OPTIONS, Volume, par
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-def test_volume_needs_only_service_option() -> None:
+def test_service_is_the_only_required_volume_option() -> None:
     assert parse("shop_db", {"service": "db"}) == Volume(name="shop_db", service="db")
 
 

@@ -1,4 +1,4 @@
-"""The agent detects the entrypoint wrapper of `compose adopt` from the service's files."""
+"""Tests how the agent tells from a service's files that `compose adopt` wrapped its entrypoint."""
 
 from types import SimpleNamespace
 
@@ -23,7 +23,7 @@ AS_FILE = (Variable("PASSWORD", SECRET, setting="PASSWORD_FILE"),)
         ({"command": (SECRET,), "entrypoint": ()}, None),
     ],
 )
-def test_entrypoint_wrapper_is_not_detected_for_file_setting_or_health_check(
+def test_templates_for_file_settings_or_health_checks_are_not_taken_for_entrypoint_wrapper(
     tmp_path, fields, expected
 ):
     templates = Move("web", "shop-web", "/run/secrets", **fields).templates()
@@ -37,10 +37,10 @@ def test_entrypoint_wrapper_is_not_detected_for_file_setting_or_health_check(
     ("is_used", "other_service", "expected"),
     [(False, "web", False), (True, "web", True), (False, "job", True)],
 )
-def test_unused_replaced_volume_is_not_reported_as_needing_restart(
+def test_old_volume_that_no_container_uses_is_not_reported_as_needing_a_restart(
     tmp_path, is_used, other_service, expected
 ):
-    """`compose adopt --restart-on-change` leaves the earlier volume behind."""
+    """`compose adopt --restart-on-change` creates a new volume, and leaves the old one unused."""
     (tmp_path / "with-secrets").write_text(". /run/secrets/strongroom.sh")
     files = [SimpleNamespace(target="strongroom.sh", template=True)]
     old, new = (

@@ -122,7 +122,7 @@ async def test_killed_fork_server_ends_its_commands_and_is_replaced(commands) ->
 
 
 @pytest.mark.usefixtures("unisolated")
-async def test_unisolated_command_returns_its_exit_code_or_signal(commands) -> None:
+async def test_command_run_without_isolation_returns_its_exit_code_or_signal(commands) -> None:
     assert await commands.run("red", "exit 3") == 3
     assert await commands.run("red", "kill $$") == -signal.SIGTERM
 
@@ -139,7 +139,7 @@ async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> No
 async def test_fork_server_loads_from_pythonpath_and_survives_package_deletion(
     commands, monkeypatch, tmp_path, request, in_dev
 ) -> None:
-    """The agent's image has the package on PYTHONPATH, and an upgrade replaces its files."""
+    """The agent's container image has Strongroom on PYTHONPATH, and upgrades replace its files."""
     if in_dev:
         request.getfixturevalue("unisolated")
     package = tmp_path / "strongroom"
@@ -163,8 +163,10 @@ async def test_fork_server_imports_only_strongroom_from_pythonpath(commands, mon
 
 @pytest.mark.threat("T-200")
 @pytest.mark.control("T-200", without="agent/programs/commands/fork_server.py::_choose_environment")
-async def test_fork_server_memory_has_no_secret_credential_or_command(commands, monkeypatch):
-    """The test process acts as the agent, so its memory holds secret, credential and command."""
+async def test_fork_server_memory_contains_no_secrets_or_credentials_or_command_lines(
+    commands, monkeypatch
+):
+    """The test process plays the agent: it has these data in memory, and must not pass them on."""
     needles = value, credential, word = b"red-value", b"credential-7c1e", b"word-of-red-51b0"
     monkeypatch.setenv("API_TOKEN", credential.decode())
     script = f"cat /run/secrets/db && cat /run/secrets/db >&2 # {word.decode()}"

@@ -15,8 +15,10 @@ from tests.harness.host.mounts import reachable_directory
 @pytest.mark.needs_root
 @pytest.mark.threat("T-57")
 async def test_command_is_killed_even_if_caller_is_cancelled_twice(monkeypatch):
-    """If a service is removed while its command is stopping, the command must not survive to run
-    beside a later service.
+    """Removing a service can cancel a command that is already being stopped.
+
+    If the command survived that, it could still be running when a new service takes the old one's
+    place.
     """
     ending, still_running = asyncio.Event(), []
     end = service_command._end

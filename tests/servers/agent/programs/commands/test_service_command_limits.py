@@ -1,4 +1,7 @@
-"""Commands that the agent starts get resource limits; programs under `exec` keep their caller's."""
+"""The agent sets resource limits on health and on-change commands.
+
+Programs started with `exec` inherit the limits of the calling process instead.
+"""
 
 import re
 import resource
@@ -45,7 +48,7 @@ async def node(shared: Path) -> AsyncIterator[Node]:
 
 
 async def run(node: Node, *command: str) -> int:
-    """Run a command as the agent does."""
+    """Run a command for a service, in the way that the agent runs health and on-change commands."""
     with closing(ServiceCommands(node.run_directory)) as commands:
         return await commands.run(node.ids["red"], "red", command, 300.0)
 
@@ -56,7 +59,9 @@ def parse_hard_limits(shown: str) -> dict[str, str]:
 
 
 @pytest.mark.threat("T-60")
-async def test_agent_command_has_resource_limits_and_highest_oom_score(node: Node, shared: Path):
+async def test_command_started_by_agent_has_resource_limits_and_highest_oom_score(
+    node: Node, shared: Path
+):
     seen = shared / "seen"
     assert await run(node, "sh", "-c", f"{SHOWN} > {seen}") == 0
     limits = parse_hard_limits(seen.read_text())
@@ -88,8 +93,13 @@ async def test_command_fails_when_it_exceeds_memory_or_process_limit(node: Node)
     assert await run(node, PYTHON, "-I", "-c", FORKS, "20") == 0
 
 
-async def test_running_service_processes_do_not_count_against_command_limit(node: Node) -> None:
-    """The kernel counts processes per uid, and the service already has more than a command may."""
+async def test_existing_service_processes_do_not_count_against_process_limit_of_a_command(
+    node: Node,
+):
+    """The kernel counts processes per uid, and a command shares its uid with the service.
+
+    So a busy service could use up the command's process limit before the command starts.
+    """
     script = f"{FORKS}\nprint('ready', flush=True); time.sleep(3600)"
     service = await node.start_exec("red", PYTHON, "-I", "-c", script, str(PROCESSES + 10))
     assert service.stdout is not None

@@ -1,4 +1,7 @@
-"""The scheduler of commands: slow ones block no others, too many slow checks are stopped."""
+"""Tests the scheduler of health checks and on-change commands.
+
+Slow commands must not block others. If too many health checks are slow, some are cancelled.
+"""
 
 import asyncio
 
@@ -45,7 +48,7 @@ async def test_scheduler_limits_number_of_concurrent_commands() -> None:
     await cancel_tasks(tasks)
 
 
-async def test_excess_slow_checks_are_cancelled_oldest_first_but_on_change_is_not() -> None:
+async def test_overloaded_scheduler_cancels_oldest_slow_health_checks_but_no_on_change_command():
     scheduler, began = CommandScheduler(max_concurrent=1, max_slow_checks=2, slot_s=SHORT_S), []
     reaction = asyncio.create_task(hold_slot(scheduler, began, 0, is_check=False))
     await wait_for_starts(1, began)
@@ -60,7 +63,7 @@ async def test_excess_slow_checks_are_cancelled_oldest_first_but_on_change_is_no
     assert all(isinstance(end, asyncio.CancelledError) for end in ends)
 
 
-async def test_timeout_inside_scheduler_slot_propagates_to_caller() -> None:
+async def test_timeout_of_a_scheduled_command_propagates_to_the_caller() -> None:
     scheduler = CommandScheduler()
     with pytest.raises(TimeoutError):
         async with scheduler.slot(is_check=True), asyncio.timeout(SHORT_S):

@@ -61,7 +61,7 @@ async def server(node: Node) -> AsyncIterator[asyncio.subprocess.Process]:
 
 
 async def run(node: Node, *command: str, timeout_s: float = 60.0) -> int:
-    """Run a command as the agent does."""
+    """Run a command for a service, in the way that the agent runs health and on-change commands."""
     with closing(ServiceCommands(node.run_directory)) as commands:
         return await commands.run(node.ids["red"], "red", command, timeout_s)
 
@@ -78,16 +78,16 @@ def find_sleep_processes() -> list[str]:
     return found
 
 
-async def test_command_signals_the_program_by_its_pid(
+async def test_command_started_by_agent_can_signal_the_service_program_by_pid(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
-    """`nginx -s reload` relies on this: it signals the pid in nginx's pid file, which is 2."""
+    """`nginx -s reload` signals a pid that is valid only in nginx's own pid namespace."""
     assert await run(node, "sh", "-c", "kill -HUP 2") == 0
     assert server.stdout is not None
     assert await server.stdout.readline() == b"reloaded\n"
 
 
-async def test_agent_command_can_read_command_line_of_service_program(
+async def test_command_started_by_agent_can_read_command_line_of_service_program(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
     assert await run(node, "grep", "-q", "reloaded", "/proc/2/cmdline") == 0
@@ -95,13 +95,13 @@ async def test_agent_command_can_read_command_line_of_service_program(
 
 @pytest.mark.threat("T-77")
 @pytest.mark.usefixtures("server")
-async def test_agent_command_cannot_read_memory_of_service_program(node: Node) -> None:
+async def test_command_started_by_agent_cannot_read_memory_of_service_program(node: Node) -> None:
     """The right to change a service's commands must not give access to its program's memory."""
     for file in ("environ", "mem"):
         assert await run(node, "sh", "-c", f"exec 3</proc/2/{file}") != 0
 
 
-async def test_agent_command_can_move_files_between_directories(
+async def test_command_started_by_agent_can_move_files_between_directories(
     node: Node, server: asyncio.subprocess.Process, shared: Path
 ) -> None:
     (shared / "f").touch()
@@ -127,7 +127,7 @@ async def test_background_processes_of_command_are_killed_when_it_ends(
     assert server.returncode is None
 
 
-async def test_known_program_is_rechecked_without_scanning_all_processes(
+async def test_checking_that_a_previously_found_program_still_runs_does_not_scan_all_processes(
     node: Node, server: asyncio.subprocess.Process, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
@@ -145,8 +145,10 @@ async def test_known_program_is_rechecked_without_scanning_all_processes(
 
 
 @pytest.mark.parametrize("flag", ["--reuid", "--ruid"])
-async def test_daemon_started_without_exec_is_found_by_its_first_process(node: Node, flag: str):
-    """The daemon's systemd unit binds the files to /run/secrets itself.
+async def test_agent_finds_main_process_of_daemon_not_started_through_agent_exec(
+    node: Node, flag: str
+):
+    """A systemd unit can bind-mount the secret files to /run/secrets, instead of using `exec`.
 
     The agent matches processes by their real uid, so that it also finds setuid programs.
     """
@@ -197,7 +199,7 @@ async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> 
         assert await waiting.wait() == 0
 
 
-async def test_exec_job_is_not_listed_among_programs_of_service(node: Node) -> None:
+async def test_one_off_job_run_with_exec_is_not_listed_as_a_program_of_the_service(node: Node):
     arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red", "--job"]
     job = await start_agent_command(*arguments, "--", "sh", "-c", "echo ready; read line")
     assert job.stdout is not None

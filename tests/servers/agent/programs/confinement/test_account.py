@@ -67,7 +67,7 @@ def test_service_user_name_never_collides_with_existing_account_or_group():
     assert choose_user_name("web", pwd.getpwnam("games").pw_uid) == ""
 
 
-async def test_no_passwd_entry_is_added_if_directory_service_knows_uid(node):
+async def test_no_passwd_entry_is_added_if_the_hosts_name_service_already_knows_the_uid(node):
     node.control._describe = lambda name: replace(node.describe(name), has_account=True)
     process = await start(node, "grep -c ^red: /etc/passwd", "--ends-with", str(os.getpid()))
     assert (await wait_for_exit(process)).stdout == "0\n"

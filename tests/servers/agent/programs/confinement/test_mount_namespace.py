@@ -1,4 +1,4 @@
-"""`exec` where /run is read-only, as under `ProtectSystem=strict`."""
+"""Tests `exec` with a read-only /run, as under systemd's `ProtectSystem=strict`."""
 
 import subprocess
 import sys

@@ -40,7 +40,7 @@ def test_service_with_unused_uid_and_gid_is_accepted_unchanged() -> None:
 
 
 @pytest.mark.threat("T-61")
-def test_uid_conflict_refuses_new_service_and_disables_commands_of_existing() -> None:
+def test_uid_clash_with_local_user_blocks_new_service_but_only_commands_of_existing_one() -> None:
     assert "account ann" in with_allowed_ids(OWN, False, TAKEN).fault
     for known, there in ((OWN, True), (RED, False), (RED, True)):
         found = with_allowed_ids(known, there, TAKEN)
@@ -52,7 +52,7 @@ def test_uid_conflict_refuses_new_service_and_disables_commands_of_existing() ->
         assert found.health.command == ()
 
 
-def test_uid_conflict_keeps_http_health_check() -> None:
+def test_http_health_check_stays_enabled_when_service_uid_clashes_with_a_local_user() -> None:
     check = HealthCheck("http", url="http://127.0.0.1:1/")
     found = with_allowed_ids(msgspec.structs.replace(RED, health=check), True, TAKEN)
     assert found.health is check
@@ -74,7 +74,11 @@ OTHER = msgspec.structs.replace(OWN, service_id="id-blue", uid=20_002)
 
 
 async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Path) -> None:
-    """Earlier lookups stay valid. A service with unchecked ids gets files, but runs no commands."""
+    """The agent looks up whether each service's uid and gid belong to a local account.
+
+    While a lookup hangs, earlier results stay valid. A service that has no result yet gets its
+    files, but its commands do not run.
+    """
     goes_on = threading.Event()
     lookups: list[object] = []
 
@@ -102,10 +106,10 @@ async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Pat
 
 @pytest.mark.threat("T-61")
 @pytest.mark.parametrize("facts", [FREE, TAKEN])
-async def test_late_account_lookup_result_is_used_without_second_lookup(
+async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_repeated(
     tmp_path: Path, facts: Facts
 ) -> None:
-    """Otherwise a service's commands would never run on a node with a slow directory service."""
+    """If late results were dropped, a node with slow lookups would run no service commands."""
     goes_on = threading.Event()
     lookups: list[object] = []
 
@@ -128,8 +132,8 @@ async def test_late_account_lookup_result_is_used_without_second_lookup(
     assert len(lookups) == 1
 
 
-async def test_late_account_lookup_result_is_consumed_even_without_services(tmp_path: Path) -> None:
-    """Otherwise the agent would check ids and send an ack in every iteration of its loop."""
+async def test_late_result_of_account_lookup_is_cleared_even_if_no_service_remains(tmp_path: Path):
+    """A result left pending would make the agent recheck uids and message the manager endlessly."""
     goes_on = threading.Event()
 
     def look_up(_: object) -> Facts:
@@ -146,7 +150,7 @@ async def test_late_account_lookup_result_is_consumed_even_without_services(tmp_
     assert not ids.has_late_result
 
 
-async def test_lookup_of_unused_ids_is_cached_for_one_minute(tmp_path: Path) -> None:
+async def test_lookup_result_that_a_uid_and_gid_are_unused_is_cached_for_one_minute(tmp_path: Path):
     lookups: list[object] = []
     results = [FREE, TAKEN, FREE]
 
@@ -165,13 +169,15 @@ async def test_lookup_of_unused_ids_is_cached_for_one_minute(tmp_path: Path) -> 
     assert list(await ids.check([OWN], ())) == [OWN]
 
 
-async def test_uid_conflict_is_ignored_on_given_volumes(tmp_path: Path) -> None:
+async def test_uid_clash_with_local_user_is_ignored_when_agent_uses_premounted_volumes(
+    tmp_path: Path,
+):
     config = AgentConfig(mounts=MountKind.GIVEN, given_root=tmp_path)
     ids = NodeIds(config, ManualClock(), lambda _: TAKEN)
     assert list(await ids.check([OWN], ())) == [OWN]
 
 
-def test_service_id_range_is_set_by_config_file_or_flag(tmp_path: Path) -> None:
+def test_uid_range_for_services_is_set_by_config_file_or_flag(tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_text('service_ids = "40000-49999"\n')
     assert load(Overrides(), file).service_ids == IdRange(40_000, 49_999)

@@ -73,7 +73,7 @@ def test_service_is_unhealthy_after_configured_number_of_consecutive_failures() 
     assert watch.reports(1) == build_reports(healthy=True)
 
 
-def test_no_health_report_is_sent_before_retries_are_used_up() -> None:
+def test_failing_health_check_is_not_reported_until_its_retries_are_used_up() -> None:
     watch = watch_services(build_service())
     run_check(watch, 2.0, BAD)
     run_check(watch, 4.0, BAD)
@@ -115,7 +115,7 @@ def test_rollback_to_earlier_version_resets_health() -> None:
     assert watch.reports(1) == build_reports(healthy=True), "the manager forgot it with the change"
 
 
-def test_check_started_before_rotation_and_rollback_is_ignored() -> None:
+def test_result_of_health_check_is_ignored_if_secret_was_rotated_and_rolled_back_meanwhile():
     watch = watch_services(build_service())
     (old,) = watch.start_due(2.0)
     watch.follow([build_service(version=2)], 3.0)
@@ -177,7 +177,7 @@ def test_out_of_range_check_interval_and_retries_are_clamped() -> None:
     assert len(watch_services(build_service(check=lazy)).start_due(3600.0)) == 1
 
 
-def test_health_check_lists_each_mounted_version_once() -> None:
+def test_health_check_lists_each_mounted_secret_version_only_once() -> None:
     twice = msgspec.structs.replace(
         build_service(), files=(*build_service().files, *build_service().files)
     )

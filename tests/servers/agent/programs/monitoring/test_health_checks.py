@@ -216,7 +216,7 @@ def record_calls(function, calls: list[str]):
     return call
 
 
-async def test_process_check_counts_service_program_but_not_on_change_command(
+async def test_process_health_check_does_not_mistake_on_change_command_for_service_program(
     config: AgentConfig, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = shared / "began"

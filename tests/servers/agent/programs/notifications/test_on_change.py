@@ -47,7 +47,9 @@ async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> 
     await poll_until(lambda: len(manager.acks) == version)
 
 
-async def test_signal_reaches_the_program_after_its_files_changed(config: AgentConfig) -> None:
+async def test_on_change_signal_reaches_the_program_after_its_secret_files_change(
+    config: AgentConfig,
+):
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="USR1"
     )
@@ -90,7 +92,9 @@ async def test_on_change_sigterm_reaches_program_without_handler(config: AgentCo
         assert await process.wait() == 128 + signal.SIGTERM
 
 
-async def test_command_runs_as_the_service_and_sees_the_new_files(config: AgentConfig) -> None:
+async def test_on_change_command_runs_as_the_service_user_and_sees_the_new_files(
+    config: AgentConfig,
+):
     with reachable_directory() as shared:
         shared.chmod(0o777)
         seen = shared / "seen"
@@ -107,7 +111,7 @@ async def test_command_runs_as_the_service_and_sees_the_new_files(config: AgentC
 
 
 async def test_failed_on_change_notification_is_reported_to_manager(config: AgentConfig) -> None:
-    """A program that missed the change still uses the old credential, which a hook would revoke."""
+    """A program that was not notified still uses the old password, which will be revoked."""
     with reachable_directory() as shared:
         shared.chmod(0o777)
         fixed = shared / "mended"
@@ -133,10 +137,10 @@ async def test_failed_on_change_notification_is_reported_to_manager(config: Agen
             await poll_until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
-async def test_on_change_failure_is_reported_after_each_spec_change_until_fixed(
+async def test_unresolved_on_change_failure_is_reported_again_after_each_service_spec_change(
     config: AgentConfig,
 ) -> None:
-    """The manager forgets the failure when the spec changes, though no program was notified."""
+    """A spec change makes the manager forget a failed notification, though it is unresolved."""
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
     )
@@ -177,7 +181,9 @@ async def test_failed_command_runs_again_until_it_succeeds(config, monkeypatch):
             await poll_until((shared / "succeeded").exists)
 
 
-async def test_hanging_on_change_command_is_killed_and_session_stays_open(config: AgentConfig):
+async def test_hanging_on_change_command_is_killed_and_agent_stays_connected_to_manager(
+    config: AgentConfig,
+):
     with reachable_directory() as shared:
         shared.chmod(0o777)
         began = shared / "began"
@@ -215,7 +221,7 @@ async def test_rotations_during_on_change_command_cause_only_one_more_run(config
 
 @pytest.mark.threat("T-57")
 @pytest.mark.parametrize("changed", [{"uid": UID + 1}, {"gid": UID + 1}, None])
-async def test_on_change_command_is_killed_when_service_is_removed_or_changes_ids(
+async def test_on_change_command_is_killed_when_service_is_removed_or_its_uid_or_gid_changes(
     config: AgentConfig, changed: dict[str, int] | None
 ) -> None:
     with reachable_directory() as shared:
@@ -235,7 +241,7 @@ async def test_on_change_command_is_killed_when_service_is_removed_or_changes_id
 
 
 @pytest.mark.threat("T-57")
-async def test_queued_signal_of_removed_service_skips_new_service_with_same_name(
+async def test_signal_queued_for_removed_service_is_not_sent_to_new_service_with_same_name(
     config: AgentConfig,
 ) -> None:
     """The signal is still queued when a new service takes over the name, the path and the uid."""

@@ -1,4 +1,4 @@
-"""A cluster in this process with a real directory server."""
+"""An in-process test cluster whose users log in through a real LDAP server."""
 
 from base64 import b64decode
 from collections.abc import AsyncIterator
@@ -60,14 +60,19 @@ class DirectoryCluster:
         await Teams(self.parts.cases.requests).create(self.context(), change)
 
     async def run_check(self) -> list[str]:
-        """Run the periodic directory check once, and return the findings of `status`."""
+        """Run the periodic check of LDAP accounts once, and return the warnings that `status`
+        shows.
+        """
         parts = self.parts
         holder = DutyHolder(parts.store, parts.clock, parts.cases.own, lambda w: w, frozenset)
         await DirectoryDuty(holder).check()
         return [finding["why"] for finding in directory_findings(parts.store.view, ADMIN)]
 
     def get_access(self, login: Any) -> set[str] | None:
-        """Return the teams of a login's certificate, {"admin"} for an admin, or None if refused."""
+        """Return the set of teams to which the certificate from `login` gives access.
+
+        Returns {"admin"} for an admin, and None if the certificate is refused.
+        """
         caller = caller_from_der(b64decode(login["certificate_chain"][0]))
         try:
             principal = principal_of(caller, self.parts.store.view)

@@ -41,7 +41,7 @@ LEAVING = {
     [(FEATURES.duties, UNCHANGED | {"bob": None}), ({}, dict.fromkeys(UNCHANGED))],
     ids=["with the feature", "without it"],
 )
-async def test_background_duty_revokes_access_of_deleted_user(
+async def test_background_job_revokes_access_of_user_deleted_from_ldap(
     cluster, office, feature_duties, expected
 ):
     cluster.server.delete(BOB)
@@ -67,7 +67,7 @@ async def test_background_duty_revokes_access_of_deleted_user(
 @pytest.mark.threat("T-161")
 @pytest.mark.control("T-161", without="cluster/features/sign_on/ldap/check.py::apply_verdict")
 @pytest.mark.parametrize("how", LEAVING)
-async def test_deleted_disabled_or_ungrouped_user_loses_access_at_next_check(
+async def test_next_ldap_check_revokes_user_who_was_deleted_disabled_or_removed_from_group(
     cluster, office, how, monkeypatch
 ):
     LEAVING[how](cluster.server)
@@ -92,7 +92,9 @@ async def test_reenabled_user_can_log_in_but_old_certificate_stays_refused(clust
     assert office()["bob"] is None
 
 
-async def test_lockout_or_move_to_another_unit_does_not_end_access(cluster, office):
+async def test_user_keeps_access_after_lockout_or_move_to_another_organizational_unit(
+    cluster, office
+):
     cluster.server.change(f"uid=carol,{PEOPLE}", "add", LOCK, "20260101000000Z")
     unit = cluster.server.add_unit("berlin")
     assert (
@@ -109,7 +111,7 @@ async def test_lockout_or_move_to_another_unit_does_not_end_access(cluster, offi
     assert office() == UNCHANGED | {"dan": None}
 
 
-async def test_roles_and_teams_follow_the_groups_without_a_login(cluster, office):
+async def test_ldap_group_changes_update_roles_and_teams_without_a_new_login(cluster, office):
     server, dan = cluster.server, f"uid=dan,{PEOPLE}"
     server.change(f"cn=admins,{GROUPS}", "replace", "member", f"uid=carol,{PEOPLE}")
     server.change(f"cn=web,{GROUPS}", "add", "member", dan)
@@ -135,7 +137,9 @@ BLIND = {
 
 @pytest.mark.threat("T-162")
 @pytest.mark.parametrize("hidden", BLIND)
-async def test_check_revokes_nobody_if_ldap_reader_lacks_rights(cluster, office, hidden):
+async def test_periodic_check_revokes_nobody_if_ldap_search_account_lacks_read_permission(
+    cluster, office, hidden
+):
     cluster.server.add_person("visible", cluster.server.add_unit("other"))
     may_bind = "access to attrs=userPassword by anonymous auth"
     cluster.server.restart(access=f"{may_bind}\n{BLIND[hidden]}")
@@ -151,7 +155,9 @@ async def test_check_revokes_nobody_if_ldap_reader_lacks_rights(cluster, office,
 @pytest.mark.control(
     "T-162", without="cluster/features/sign_on/ldap/reader.py::Reader.proves_person_gone"
 )
-async def test_without_proof_of_deletion_hidden_users_lose_access(cluster, office, monkeypatch):
+async def test_users_hidden_by_ldap_acl_lose_access_only_if_deletion_check_is_patched_out(
+    cluster, office, monkeypatch
+):
     cluster.server.restart(access=BLIND["people"])
     reading = ("-D", cluster.server.reader, "-w", cluster.server.draft().reader_password)
     done = cluster.server.tool("ldapsearch", *reading, "-LLL", "-b", SUFFIX, "(uid=bob)")
@@ -169,7 +175,7 @@ async def test_without_proof_of_deletion_hidden_users_lose_access(cluster, offic
 
 
 @pytest.mark.threat("T-162")
-async def test_check_revokes_nobody_during_directory_outage(cluster, office):
+async def test_periodic_account_check_revokes_nobody_while_ldap_server_is_down(cluster, office):
     server = cluster.server
     LEAVING["deleted"](server)
     server.change(server.reader, "replace", "userPassword", "changed")

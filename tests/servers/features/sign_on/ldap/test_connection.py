@@ -97,7 +97,7 @@ async def run_fake_server(handle):
 
 
 @pytest.mark.threat("T-157")
-async def test_a_response_that_was_sent_before_tls_is_not_used(tmp_path):
+async def test_plaintext_response_sent_before_the_tls_handshake_is_not_trusted(tmp_path):
     authority = Authority()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))
@@ -130,7 +130,7 @@ async def test_silent_or_non_ldap_server_fails_with_reason(sent, reason, monkeyp
             await Connection.open(server, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
 
-def test_truncated_search_entry_raises_server_failed():
+def test_truncated_ldap_search_result_raises_a_server_failed_error():
     decoder = Decoder()
     decoder.session.search_request(SUFFIX)
     decoder.pending += bytes.fromhex("3009 020101 6404 0409 6162")
@@ -138,7 +138,7 @@ def test_truncated_search_entry_raises_server_failed():
         decoder.take_message()
 
 
-def test_only_connection_module_imports_sansldap():
+def test_sansldap_library_is_imported_only_by_the_connection_module():
     modules = Path(connection.__file__).resolve().parents[2].rglob("*.py")
     importing = [
         module.name
@@ -148,7 +148,9 @@ def test_only_connection_module_imports_sansldap():
     assert importing == ["connection.py"]
 
 
-async def test_disconnect_at_first_bind_suggests_client_certificate(tmp_path):
+async def test_error_suggests_a_client_certificate_if_server_disconnects_at_first_ldap_bind(
+    tmp_path,
+):
     authority = Authority()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))

@@ -32,14 +32,14 @@ def test_malformed_dn_normalises_to_none(text):
     assert normalise_dn(text) is None
 
 
-def test_an_escaped_comma_does_not_put_a_group_into_another_unit():
+def test_escaped_comma_in_a_group_dn_is_not_treated_as_a_separator():
     disguised = normalise_dn("cn=admins\\,ou=groups,dc=x")
     assert parent_of(disguised) == "dc=x"
     assert not is_within(disguised, "ou=groups,dc=x")
     assert is_within("cn=admins,ou=groups,dc=x", "ou=groups,dc=x")
 
 
-def test_the_scheme_chooses_port_and_tls():
+def test_ldap_url_scheme_determines_default_port_and_tls_mode():
     assert parse_server("ldaps://dc1.example.org")[1:] == ("dc1.example.org", 636, False)
     assert parse_server("ldap://[::1]/")[1:] == ("::1", 389, True)
 

@@ -27,7 +27,7 @@ from tests.servers.features.sign_on.ldap.directory_cluster import ADDRESS, ADMIN
 REFUSED = "does not accept this name and password"
 
 
-async def test_nested_groups_map_to_teams_without_server_support(cluster):
+async def test_nested_groups_map_to_teams_even_if_ldap_server_cannot_resolve_nesting(cluster):
     server = cluster.server
     bob = server.add_person("bob")
     inner = server.add_group("frontend", bob)
@@ -56,7 +56,7 @@ async def test_nested_groups_are_followed_up_to_maximum_depth(cluster):
     assert set((await cluster.login("bob"))["groups"]) == set(chain[1:-1])
 
 
-async def test_group_of_same_name_in_another_unit_grants_no_rights(cluster):
+async def test_group_with_same_name_in_another_organizational_unit_grants_no_rights(cluster):
     server = cluster.server
     admins = server.add_group("admins", server.add_person("carol"))
     server.add_group("admins", server.add_person("bob"), unit=server.add_unit("clubs"))
@@ -67,7 +67,7 @@ async def test_group_of_same_name_in_another_unit_grants_no_rights(cluster):
     assert "match nobody in a directory: admins" in (await cluster.run_check())[0]
 
 
-async def test_only_people_of_a_required_group_sign_on(cluster):
+async def test_only_members_of_a_required_group_can_log_in(cluster):
     staff = cluster.server.add_group("staff", cluster.server.add_person("carol"))
     cluster.server.add_person("bob")
     await cluster.connect(required_groups=[staff])
@@ -125,7 +125,7 @@ async def test_login_needs_exactly_one_matching_entry_and_its_password(cluster, 
     assert (await cluster.login("u1190", "wrong"))["name"] == "u1190"
 
 
-async def test_operator_stays_bound_to_ldap_entry_after_rename(cluster):
+async def test_renamed_ldap_user_still_logs_in_as_the_same_operator(cluster):
     server = cluster.server
     dn = server.add_person("u1")
     await cluster.connect()
@@ -242,7 +242,7 @@ async def test_passwords_appear_in_no_response_audit_entry_or_login_record(clust
     assert READER_PASSWORD in repr(shown)
 
 
-async def test_a_repeated_request_gets_the_same_certificate(cluster):
+async def test_repeated_login_request_gets_the_same_certificate(cluster):
     cluster.server.add_person("bob")
     await cluster.connect()
     request = ("bob", SecretBytes(make_password("bob").encode()), make_csr(new_key()), ADDRESS)
@@ -272,12 +272,12 @@ async def test_wrong_settings_are_refused_with_the_reason_and_change_nothing(clu
     await cluster.login("bob")
 
 
-async def test_only_admins_look_people_up(cluster):
+async def test_only_admins_may_look_up_ldap_users(cluster):
     with pytest.raises(PermissionDenied):
         await cluster.directory.test(Principal(None, "eve", Role.AUDITOR), "bob")
 
 
-async def test_the_audit_does_not_merge_the_refusals_of_different_people(cluster):
+async def test_audit_log_keeps_separate_entries_for_refused_logins_of_different_users(cluster):
     staff = cluster.server.add_group("staff", cluster.server.add_person("bob"))
     cluster.server.add_person("carol")
     cluster.server.add_person("dave")

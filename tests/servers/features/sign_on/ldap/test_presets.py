@@ -1,4 +1,4 @@
-"""The preset for Active Directory, against Samba's domain controller."""
+"""Tests the predefined LDAP settings for Active Directory, against a Samba domain controller."""
 
 from base64 import b64encode
 from itertools import pairwise
@@ -35,7 +35,9 @@ async def cluster(samba, tmp_path, seed):
         yield cluster
 
 
-async def test_nested_groups_match_active_directory_transitive_search(cluster, samba):
+async def test_nested_group_lookup_agrees_with_transitive_search_of_active_directory(
+    cluster, samba
+):
     bob = samba.add_person("bob")
     outer = samba.add_group("Web", samba.add_group("Frontend", bob))
     assert "CN=Web" not in samba.tool("ldapsearch", "-b", bob, "memberOf").stdout
@@ -55,7 +57,9 @@ async def test_nested_groups_match_active_directory_transitive_search(cluster, s
     assert cluster.get_access(login) == set()
 
 
-async def test_primary_group_counts_only_with_full_schema(cluster, samba):
+async def test_active_directory_primary_group_grants_access_only_with_full_schema_flag(
+    cluster, samba
+):
     samba.samba_tool("user", "create", "paula", make_password("paula"))
     users = f"CN=Domain Users,CN=Users,{SUFFIX}"
     await cluster.add_team("all", samba.add_group("All", users))
@@ -73,7 +77,7 @@ async def test_primary_group_counts_only_with_full_schema(cluster, samba):
 
 
 @pytest.mark.threat("T-162")
-async def test_user_in_hidden_unit_with_only_primary_group_keeps_access(cluster, samba):
+async def test_user_in_unreadable_ou_keeps_access_even_if_only_in_a_primary_group(cluster, samba):
     hidden, emptied = samba.add_unit("unseen"), samba.add_unit("left")
     samba.add_person("quinn", hidden)
     samba.add_group("Left", rita := samba.add_person("rita", emptied))
@@ -100,7 +104,9 @@ async def test_a_group_may_have_any_character_in_its_name(cluster, samba):
     assert len(cluster.get_access(login)) == len(names)
 
 
-async def test_domain_qualified_names_share_operator_and_failure_limit(cluster, samba):
+async def test_login_names_with_and_without_domain_share_one_operator_and_failed_login_limit(
+    cluster, samba
+):
     dn = samba.add_person("tom")
     samba.change(dn, "replace", "userPrincipalName", "t.smith@example.com")
     await cluster.connect(max_failures=3)
@@ -139,7 +145,9 @@ async def test_ldap_referral_in_search_result_is_skipped(cluster, samba):
     assert (await cluster.login("carol"))["name"] == "carol"
 
 
-async def test_plain_binds_are_refused_so_ldap_urls_use_start_tls(cluster, samba):
+async def test_ldap_url_uses_start_tls_because_active_directory_refuses_unencrypted_binds(
+    cluster, samba
+):
     plain = ("-H", samba.start_tls_url, "-D", samba.reader, "-w", READER_PASSWORD)
     assert samba.tool("ldapsearch", *plain, "-b", SUFFIX, "-s", "base").returncode == 8
     samba.add_person("dan")
@@ -153,7 +161,7 @@ async def test_plain_binds_are_refused_so_ldap_urls_use_start_tls(cluster, samba
     ("name", "attribute", "value", "code"),
     [("erin", "userAccountControl", "514", "533"), ("fred", "accountExpires", "9" * 16, "701")],
 )
-async def test_a_disabled_account_loses_access_and_gets_the_usual_refusal(
+async def test_disabled_account_loses_access_and_gets_the_generic_login_error(
     cluster, samba, name, attribute, value, code
 ):
     dn = samba.add_person(name)
@@ -184,7 +192,7 @@ async def test_a_deleted_account_loses_access(cluster, samba):
 
 
 @pytest.mark.threat("T-162")
-async def test_user_in_hidden_unit_keeps_access_but_deleted_user_loses_it(cluster, samba):
+async def test_user_in_unreadable_ou_keeps_access_but_deleted_user_loses_it(cluster, samba):
     hidden, emptied = samba.add_unit("hidden"), samba.add_unit("emptied")
     ivy, jack = samba.add_person("ivy", hidden), samba.add_person("jack", emptied)
     await cluster.add_team("ops", samba.add_group("Ops", ivy, jack))
@@ -240,7 +248,9 @@ async def test_lockout_or_expired_password_does_not_revoke_certificate(live_clus
     assert await outcomes.observe_account(live_cluster, login) == needs_card
 
 
-async def test_logon_hours_revoke_certificate_only_if_no_hour_is_allowed(live_cluster, samba):
+async def test_logon_hours_restriction_revokes_certificate_only_if_it_forbids_every_hour(
+    live_cluster, samba
+):
     dn = samba.add_person("zoe")
     login = await live_cluster.login("zoe")
     hour = int(live_cluster.parts.clock.now_s() // 3600) + 4 * 24  # 1970 began on a Thursday

@@ -34,7 +34,7 @@ def add_posix_group(server, name, *uids, gid=5000):
     return f"cn={name},{GROUPS}"
 
 
-async def test_posix_users_and_groups_count_only_with_full_schema(cluster):
+async def test_posix_users_and_groups_are_recognised_only_with_full_schema_flag(cluster):
     server = cluster.server
     add_account(server, "pat", gid=5000)
     with pytest.raises(InvalidRequest, match=r"add --full-schema$"):
@@ -70,7 +70,7 @@ async def test_posix_users_and_groups_count_only_with_full_schema(cluster):
     assert cluster.get_access(pat) is None
 
 
-async def test_full_schema_is_advised_but_refused_before_upgrade_finish(
+async def test_full_schema_flag_is_refused_until_a_cluster_upgrade_is_finished(
     slapd, tmp_path, seed, monkeypatch
 ):
     monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_3))
@@ -83,7 +83,7 @@ async def test_full_schema_is_advised_but_refused_before_upgrade_finish(
             await cluster.connect(full_schema=True)
 
 
-async def test_member_uid_matches_only_unique_uid_not_login_name(cluster):
+async def test_posix_group_membership_is_matched_by_unique_uid_attribute_not_by_login_name(cluster):
     server = cluster.server
     bob, eve = server.add_person("bob"), server.add_person("eve")
     server.change(bob, "add", "mail", "robert")
@@ -97,7 +97,7 @@ async def test_member_uid_matches_only_unique_uid_not_login_name(cluster):
 
 
 @pytest.mark.threat("T-162")
-async def test_hidden_member_uid_keeps_role_but_deleted_member_uid_ends_it(cluster):
+async def test_admin_keeps_role_if_group_membership_is_unreadable_but_loses_it_if_deleted(cluster):
     server = cluster.server
     server.add_person("bob")
     await cluster.connect(
@@ -127,7 +127,7 @@ async def test_empty_group_can_be_configured_and_filled_later(cluster):
     assert cluster.get_access(await cluster.login("bob")) == {"admin"}
 
 
-async def test_the_advice_on_an_empty_posix_group_works(cluster):
+async def test_following_the_advice_in_the_empty_posix_group_warning_lets_a_member_log_in(cluster):
     cluster.server.add_person("bob")
     later = add_posix_group(cluster.server, "later")
     (warning,) = (await cluster.connect(required_groups=[later]))["warnings"]
@@ -137,7 +137,7 @@ async def test_the_advice_on_an_empty_posix_group_works(cluster):
     assert cluster.get_access(await cluster.login("bob")) == set()
 
 
-async def test_a_group_without_a_person_gets_a_warning(cluster):
+async def test_configuring_an_ldap_group_that_contains_no_users_gives_a_warning(cluster):
     server = cluster.server
     bob = server.add_person("bob")
     empty = server.add_group("empty", f"uid=gone,{PEOPLE}")
@@ -155,7 +155,7 @@ async def test_a_group_without_a_person_gets_a_warning(cluster):
     assert len(await cluster.run_check()) == 2
 
 
-async def test_group_dn_with_extra_spaces_is_refused_with_correct_spelling(cluster):
+async def test_group_dn_with_extra_spaces_is_refused_and_error_shows_the_correct_spelling(cluster):
     group = cluster.server.add_group("a b", cluster.server.add_person("bob"))
     with pytest.raises(InvalidRequest, match=f"name it '{group}'"):
         await cluster.connect(required_groups=[group.replace(" ", "  ")])
@@ -181,7 +181,9 @@ async def test_a_group_whose_members_cannot_all_be_listed_is_accepted(cluster, m
     assert cluster.get_access(await cluster.login("bob")) == {"admin"}
 
 
-async def test_new_settings_list_excluded_users_and_dry_run_revokes_nobody(cluster):
+async def test_dry_run_of_new_settings_lists_users_who_would_lose_access_but_revokes_nobody(
+    cluster,
+):
     server = cluster.server
     staff = server.add_group(
         "staff", server.add_person("bob"), server.add_person("dan", server.add_unit("guests"))
@@ -203,7 +205,7 @@ async def test_new_settings_list_excluded_users_and_dry_run_revokes_nobody(clust
 @pytest.mark.control("T-195", without="cluster/features/sign_on/ldap/subjects.py::_name_scope")
 @pytest.mark.parametrize("changed", ["id_attribute", "base"])
 @pytest.mark.parametrize("is_scoped", [True, False])
-async def test_same_id_under_other_base_or_attribute_is_another_operator(
+async def test_same_ldap_id_maps_to_another_operator_after_search_base_or_id_attribute_changes(
     cluster, monkeypatch, changed, is_scoped
 ):
     if not is_scoped:
@@ -224,7 +226,9 @@ async def test_same_id_under_other_base_or_attribute_is_another_operator(
 
 
 @pytest.mark.threat("T-195")
-async def test_new_person_filter_does_not_give_operator_to_entry_with_same_id(cluster):
+async def test_changing_user_filter_does_not_let_ldap_user_with_same_id_take_over_an_operator(
+    cluster,
+):
     add_account(cluster.server, "bob")
     await cluster.connect(person_filter="uid=bob", id_attribute="uidNumber")
     bob = await cluster.login("bob")
@@ -238,7 +242,7 @@ async def test_new_person_filter_does_not_give_operator_to_entry_with_same_id(cl
     assert cluster.get_access(bob) is None
 
 
-async def test_operator_admit_rebinds_operator_after_id_attribute_changes(cluster):
+async def test_admit_command_relinks_operator_to_ldap_entry_after_id_attribute_changes(cluster):
     add_account(cluster.server, "bob")
     await cluster.connect(full_schema=True)
     before = await cluster.login("bob")
@@ -258,7 +262,7 @@ async def test_operator_admit_rebinds_operator_after_id_attribute_changes(cluste
     assert cluster.get_access(after) == set()
 
 
-async def test_a_wrong_filter_or_id_attribute_is_refused(cluster):
+async def test_wrong_ldap_user_filter_or_id_attribute_setting_is_refused(cluster):
     add_account(cluster.server, "bob")
     for text in ("(uid=a", "uid", " ", "(&)x", "(!" * 500, "(uid=\\zz)", "(uid=nobody)"):
         with pytest.raises(InvalidRequest, match="--person-filter"):
@@ -268,7 +272,9 @@ async def test_a_wrong_filter_or_id_attribute_is_refused(cluster):
             await cluster.connect(full_schema=True, id_attribute=name)
 
 
-async def test_reading_groups_stops_at_the_limit(cluster, monkeypatch):
+async def test_user_lookup_stops_with_an_error_once_the_maximum_number_of_groups_is_exceeded(
+    cluster, monkeypatch
+):
     monkeypatch.setattr(memberships, "MAX_GROUPS", 3)
     monkeypatch.setattr(memberships, "_MEMBERS_PER_SEARCH", 1)
     server = cluster.server

@@ -9,7 +9,9 @@ from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 pytestmark = pytest.mark.needs_root
 
 
-async def test_advised_flags_find_users_and_groups_created_by_dsidm(ds389, tmp_path, seed):
+async def test_suggested_sign_on_flags_find_users_and_groups_of_389_directory_server(
+    ds389, tmp_path, seed
+):
     nora = ds389.add_person("nora", gid=7000)
     ds389.dsidm("posixgroup", "create", "--cn=primary", "--gidNumber=7000")
     ds389.dsidm("posixgroup", "create", "--cn=listed", "--gidNumber=7001")

@@ -1,4 +1,8 @@
-"""Compares `sign-on test`, the periodic check, a login, and a bind of OpenLDAP's own client."""
+"""Helpers that find out in four ways whether an LDAP account is usable, to compare the results.
+
+The ways are `sign-on test`, the manager's periodic account check, a login, and a bind with
+OpenLDAP's own client.
+"""
 
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -47,7 +51,10 @@ def guess_passwords(server, dn):
 
 
 async def observe_account(cluster, login):
-    """Run the periodic check, a lookup, a login and an LDAP bind; return their results."""
+    """Test the LDAP account of `login` in four ways, and return the results.
+
+    The ways are the manager's periodic account check, a lookup, a new login and a direct LDAP bind.
+    """
     name = login["name"]
     await cluster.run_check()
     retains_certificate = cluster.get_access(login) is not None

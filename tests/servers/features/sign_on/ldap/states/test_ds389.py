@@ -47,7 +47,9 @@ async def cluster(server, tmp_path, seed):
 
 
 @pytest.mark.threat("T-161")
-async def test_locked_account_locked_role_or_deletion_ends_access(cluster, server):
+async def test_user_loses_access_if_account_is_locked_or_deleted_or_its_role_is_locked(
+    cluster, server
+):
     dn, role = server.add_person("bob"), f"cn=leavers,{SUFFIX}"
     login = await cluster.login("bob")
     server.dsidm("account", "lock", dn)
@@ -110,7 +112,9 @@ async def test_account_without_password_gets_permission_denied(cluster):
 
 
 @pytest.mark.threat("T-162")
-async def test_unreadable_attribute_is_reported_and_access_stays(cluster, server):
+async def test_unreadable_account_status_attribute_is_reported_and_user_keeps_access(
+    cluster, server
+):
     dn = server.add_person("erin")
     login = await cluster.login("erin")
     for entry, hidden in ((dn, "lastLoginTime"), (dn, "nsAccountLock"), (PLUGIN, "*")):

@@ -26,7 +26,9 @@ def has_ended(values):
         ("nsAccountLock", "TRUE", "false"),
     ],
 )
-def test_expiry_or_lock_attribute_ends_account_at_exact_boundary(attribute, ended, usable):
+def test_account_becomes_unusable_exactly_at_the_limit_in_its_expiry_or_lock_attribute(
+    attribute, ended, usable
+):
     assert has_ended({attribute: ended}) is True
     assert has_ended({attribute: usable}) is False
 
@@ -35,13 +37,13 @@ def test_expiry_or_lock_attribute_ends_account_at_exact_boundary(attribute, ende
     "change",
     [{"shadowLastChange": 0}, {"shadowMax": -1}, {"shadowInactive": -1}, {"shadowInactive": 10}],
 )
-def test_shadow_inactivity_needs_all_three_values(change):
+def test_account_counts_as_inactive_only_if_all_three_shadow_ageing_attributes_are_set(change):
     values = {"shadowLastChange": 19_900, "shadowMax": 90, "shadowInactive": 9}
     assert has_ended(values) is True
     assert has_ended(values | change) is False
 
 
 @pytest.mark.parametrize("values", [{"shadowExpire": "soon"}, {"pwdEndTime": "20241304000000Z"}])
-def test_malformed_expiry_attribute_fails_search(values):
+def test_ldap_search_fails_if_an_expiry_attribute_is_malformed(values):
     with pytest.raises(SearchFailed, match=f"{next(iter(values))} is not a"):
         has_ended(values)

@@ -68,7 +68,7 @@ STATES = {
 
 
 def set_attributes(server, dn, values):
-    """Set attributes, also those that only the server writes."""
+    """Set attributes of the LDAP entry `dn`, even those that normally only the server writes."""
     if not values:
         return
     changes = "".join(f"replace: {name}\n{name}: {value}\n-\n" for name, value in values.items())
@@ -125,7 +125,9 @@ async def test_lockout_by_wrong_passwords_does_not_revoke_certificate(cluster, s
     assert await observe_account(cluster, login) == LOCKED_OUT
 
 
-async def test_idle_time_counts_from_password_change_before_first_login(cluster, slapd):
+async def test_idle_time_of_user_who_never_logged_in_counts_from_the_last_password_change(
+    cluster, slapd
+):
     set_attributes(slapd, POLICY, {"pwdMaxAge": 0})
     set_attributes(slapd, BOB, {"pwdChangedTime": format_days_from_now(-201)})
     assert (await cluster.look_up("bob"))["refusal"] == reasons.INACTIVE
@@ -133,7 +135,9 @@ async def test_idle_time_counts_from_password_change_before_first_login(cluster,
 
 
 @pytest.mark.parametrize("clue", ["assigned", "configuration"])
-async def test_idle_account_keeps_access_until_default_policy_is_known(cluster, slapd, login, clue):
+async def test_idle_account_keeps_access_while_default_password_policy_cannot_be_determined(
+    cluster, slapd, login, clue
+):
     add_policy(slapd, f"cn=lax,{SUFFIX}")
     set_attributes(slapd, BOB, IDLE)
     assert "for bob: the reader cannot tell the default policy" in (await cluster.run_check())[0]
@@ -151,7 +155,7 @@ async def test_idle_account_keeps_access_until_default_policy_is_known(cluster, 
     ("hidden", "right"),
     [("pwdEndTime", "none"), ("shadowExpire", "search"), ("pwdMaxIdle", "none")],
 )
-async def test_unreadable_attribute_is_reported_and_access_stays(
+async def test_unreadable_account_status_attribute_is_reported_and_user_keeps_access(
     cluster, slapd, login, hidden, right
 ):
     set_attributes(slapd, BOB, {"shadowExpire": 99_999})
