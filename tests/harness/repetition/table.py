@@ -253,7 +253,7 @@ ON_PROCESSES = {
 ELSEWHERE = {
     "compose adopt": (
         "processes/e2e/test_adopt.py",
-        "test_apply_delivers_the_values_and_a_second_run_changes_nothing",
+        "test_adopt_apply_delivers_the_secrets_and_a_second_run_changes_nothing",
     ),
     "lab bundle": ("processes/e2e/test_lab.py", "test_bundle_runs_the_lab_without_a_network"),
     "lab reset": (
@@ -262,7 +262,7 @@ ELSEWHERE = {
     ),
     "setup": (
         "systems/other_software/test_setup.py",
-        "test_repeating_setup_or_setup_remove_changes_nothing",
+        "test_running_setup_twice_with_or_without_the_remove_flag_changes_nothing_more",
     ),
 }
 """The commands that need compose, a lab or a booted machine, with the test that runs each twice."""

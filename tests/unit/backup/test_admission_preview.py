@@ -54,7 +54,7 @@ async def test_node_admission_preview_omits_only_secret_versions_that_the_node_a
 async def test_node_admission_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
     node_id = await lab.deploy_service("card")
     await lab.create_service("removed", "card", uid=21_001, certificate=True)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await begin_incarnation(lab)
     await report_unadmitted(lab, node_id, build_held_file(lab, "card", 1))
     assert read_preview(lab) == {"removed": ["card:1"]}
@@ -84,10 +84,10 @@ async def test_node_admitted_after_a_restore_gets_the_tasks_that_the_preview_sho
     if is_confined_again:
         card = lab.view.secret_by_name("card").record
         await lab.write(replace(card, confined_to=("node.labels.env==prod",)))
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     shown = read_preview(lab, "placed")
     assert shown == ({} if is_confined_again else {"red": True, "single": False, "global": False})
     await admit(lab, node_id)
     await lab.set_node_state(node_id, NodeState.READY)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert set(filter(lab.get_placed_nodes, ("red", "single", "global", "elsewhere"))) == set(shown)

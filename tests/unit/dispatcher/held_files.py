@@ -24,13 +24,13 @@ async def fail_over_tasks(lab, replicas=1):
     await lab.create_secret("db", b"one")
     await lab.create_service("web", "db", replicas=replicas)
     duty = lab.duty()
-    await lab.run_placement(duty)
+    await lab.run_rounds(duty)
     for home in homes:
         await lab.report_mounted("web", home, {"db": 1})
         await lab.set_node_state(home, NodeState.DOWN)
     others = [await lab.join(f"other{number}") for number in range(replicas)]
     lab.clock.advance(DOWN_AFTER_S)
-    await lab.run_placement(duty)
+    await lab.run_rounds(duty)
     assert get_nodes_with_tasks(lab) == set(others)
     return (*homes, *others)
 

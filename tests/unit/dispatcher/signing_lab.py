@@ -55,7 +55,7 @@ class SigningLab:
         await self.lab.set_node_state(self.node_id, NodeState.READY, checks_images=True)
         await self.lab.create_secret("password", b"hunter2", **RED)
         await self.lab.create_service("db", "password", labels=RED)
-        await self.lab.run_placement(self.lab.duty())
+        await self.lab.run_rounds(self.lab.duty())
         return self
 
     async def add_signer(self, name, **fields):

@@ -19,7 +19,7 @@ async def assert_withheld(lab, restrict):
     node_id = await lab.join("n1")
     await lab.create_secret("db", b"hunter2")
     service = (await lab.create_service("red", "db", certificate=True)).record
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
         await restrict()
@@ -59,11 +59,11 @@ async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
     await lab.create_secret("db", b"hunter2")
     await confine(lab, "db", PROD)
     await lab.create_service("red", "db", is_global=True)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await lab.report_mounted("red", prod, {"db": 1})
     without_secret = build_service_draft("red", is_global=True, update=UpdatePolicy(canary=1))
     await lab.services.update(lab.context(), "red", without_secret)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     (task,) = (task for task in lab.services.tasks(ADMIN, "red") if task["node"] == "laptop")
     assert task["error"] == "secret db is confined to other nodes than laptop"
     with pytest.raises(PermissionDenied):

@@ -28,7 +28,7 @@ async def test_rotation_is_delivered_ahead_of_queued_deliveries_to_new_tasks(
         await lab.create_service(
             f"bulk-{number}", "bulk", global_=True, uid=uid, constraints=elsewhere
         )
-    await lab.run_placement(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
 
     def issued():
         return len(lab.view.receipts_of_secret(lab.key_of("bulk").secret_id))
@@ -54,7 +54,7 @@ async def test_a_rotation_is_sent_although_another_service_of_the_node_changed_m
     node_id = await lab.deploy_service("db")
     await lab.create_secret("other", b"other")
     await lab.create_service("blue", "other", uid=30_000)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
         async with agent.session._ack_lock:  # as while an ack is written

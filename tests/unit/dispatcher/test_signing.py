@@ -79,7 +79,7 @@ async def test_signing_policy_of_a_secret_also_covers_services_pinned_to_one_ver
     pinned = (ReferenceDraft(source="password", target="other", version=1),)
     await lab.create_service("web", references=pinned, uid=21_001)
     await lab.create_service("plain", uid=21_002)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     services, _ = await signing.snapshot()
     assert {name for name, assignment in services.items() if assignment.signing} == {"db", "web"}
     with pytest.raises(PermissionDenied, match="signing policy"):
@@ -96,7 +96,7 @@ async def test_signing_policy_of_a_detached_secret_applies_until_the_node_delete
         await lab.services.update(
             lab.context(DEPLOYER), "db", build_service_draft("db", labels=RED)
         )
-        await lab.run_placement(lab.duty())
+        await lab.run_rounds(lab.duty())
         delta = await agent.link.next(wire.Delta)
         (service,) = delta.changed
         assert service.files == ()
@@ -115,17 +115,17 @@ async def test_task_that_needs_signed_images_is_removed_from_an_agent_that_canno
     await signing.require("secret", "password", "release")
     assert (await signing.snapshot())[1] == 1
     assert await signing.snapshot(checks_images=False) == ({}, 0)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.get_placed_nodes("db") == set()
     assert [task["reason"] for task in lab.services.list_tasks(ADMIN, "db")["ended"]] == [
         NO_IMAGE_CHECK
     ]
     assert "no free node can check images" in lab.services.list_tasks(ADMIN, "db")["waiting"]
     other = await lab.join("n2")
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.get_placed_nodes("db") == set()
     await lab.set_node_state(other, NodeState.READY, checks_images=True)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.get_placed_nodes("db") == {"n2"}
 
 
@@ -134,7 +134,7 @@ async def test_agent_that_cannot_check_images_must_delete_a_secret_that_needs_si
 ):
     await signing.snapshot()
     await lab.services.update(lab.context(), "db", build_service_draft("db"))
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await signing.require("secret", "password", "release")
     async with signing.talk(checks_images=False) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
@@ -153,7 +153,7 @@ async def test_global_service_reports_nodes_skipped_because_they_cannot_check_si
     await lab.join("n2")
     await signing.require("service", "everywhere", "release")
     await lab.create_service("everywhere", global_=True, uid=21_001)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.get_placed_nodes("everywhere") == {"n1"}
     assert "missing on 1 of the nodes" in lab.services.list_tasks(ADMIN, "everywhere")["waiting"]
 
@@ -164,7 +164,7 @@ async def test_node_keeps_its_task_while_its_ability_to_check_signatures_is_unkn
         status = lab.view.node_statuses[signing.node_id].record
         await lab.write(msgspec.structs.replace(status, checks_images=None))
         await signing.require("service", "db", "release")
-        await lab.run_placement(lab.duty())
+        await lab.run_rounds(lab.duty())
         assert lab.get_placed_nodes("db") == {"n1"}
         await lab.presence.record_image_checks()
         assert lab.view.node_statuses[signing.node_id].record.checks_images is True
@@ -256,7 +256,7 @@ async def test_damaged_signing_policy_blocks_only_the_service_that_it_covers(
     await signing.damage(Kind.SIGNING_POLICY, name_id(Kind.SECRET, "password"))
     await lab.create_secret("other")
     await lab.create_service("web", "other", uid=21_001)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     services, values = await signing.snapshot(checks_images=checks_images)
     assert services["web"].fault == ""
     assert services["web"].signing is None
@@ -276,7 +276,7 @@ async def test_service_that_needs_signatures_from_more_than_16_teams_gets_no_fil
         await signing.create_team(team)
     await lab.create_secret("other")
     await lab.create_service("web", "password", "other", uid=21_001)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await signing.require("service", "web", *teams[:8])
     await signing.require("secret", "other", *teams[8:16])
     assert len((await signing.snapshot())[0]["web"].signing.teams) == 16

@@ -58,7 +58,7 @@ async def test_drop_rollback_flag_is_refused_during_an_unfinished_service_update
     await lab.services.update(
         lab.context(), "app", build_service_draft("app", is_global=True, update=CANARY)
     )
-    await fleet.run_rounds()
+    await fleet.run_placement()
     assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
     with pytest.raises(SecretInUse, match="unfinished update of service 'app'"):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)

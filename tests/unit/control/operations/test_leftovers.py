@@ -65,7 +65,7 @@ async def test_operator_reenrolled_by_a_since_removed_admin_is_listed_for_review
         token = (await lab.operators.add_again(lab.context(admin), "carol")).body["token"]
         await lab.operators.enrol("127.0.0.1", EnrolRequest(token=token, csr=make_csr(new_key())))
     lab.clock.advance(timedelta(days=30))
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     retained = [stored.record.id for stored in lab.view.join_tokens.values()]
     assert len(retained) == 2
     with pytest.raises(NotFound):

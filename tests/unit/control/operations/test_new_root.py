@@ -180,7 +180,7 @@ async def test_workload_ca_rotation_still_pauses_between_steps_after_control_ca_
 ):
     lab = rotation.lab
     service = await lab.create_service("red", certificate=True, is_global=True)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await rotation.start()
     await rotation.finish()
     issuer = ServiceCertificates(lab.requests, lab.issuer)

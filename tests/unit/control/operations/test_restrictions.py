@@ -37,7 +37,7 @@ async def add_team_member(lab, name, grants):
 
 
 async def place_service(lab, service):
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     return lab.get_placed_nodes(service)
 
 
@@ -116,7 +116,7 @@ async def test_restriction_that_would_end_running_tasks_needs_confirmation(lab):
     alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
     await lab.create_service("pay", "db", labels=BLUE, is_global=True)
     await lab.create_service("shop", "db", labels=RED, is_global=True, uid=21_001)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     change = RestrictionChange(add=[PROD])
     preview = Restrictions(lab.requests).preview_confinement(alice, "db", change)
     assert preview["tasks"] == [{"service": "pay", "node": "laptop", "is_connected": True}]
@@ -225,10 +225,10 @@ async def test_status_gives_advice_while_teams_share_nodes_that_are_not_reserved
     await add_team_member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})
     await lab.create_service("pay", labels=BLUE, constraints=("node.name==prod",))
     await lab.create_service("backup", is_global=True, uid=21_002)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert advise_on_shared_nodes(lab.view, ADMIN) == []
     await lab.create_service("shop", labels=RED, is_global=True, uid=21_001)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert "--reserve" in advise_on_shared_nodes(lab.view, AUDITOR)[0]
     assert "--confine" in advise_on_shared_nodes(lab.view, alice)[0]
     assert advise_on_shared_nodes(lab.view, outsider) == []

@@ -49,7 +49,7 @@ async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, 
     await lab.services.update(
         lab.context(), "web", build_service_draft("web", references=kept, labels=BLUE)
     )
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await withdraw(lab, team)
 
 
@@ -57,7 +57,7 @@ async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, 
 async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab, team, withdraw):
     await lab.create_service("web", "shared-db", labels=BLUE)
     await lab.join("n1")
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     staged = build_service_draft(
         "web", labels=BLUE, update=UpdateDraft(parallelism=1, monitor_s=5.0)
     )

@@ -21,7 +21,7 @@ async def list_doubts(lab, principal, *, owner_decides=False):
         await let_owner_decide(lab)
     node = await lab.join("n1")
     await lab.create_service("trial", "db", labels=RED)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     response = await lab.versions.rollback(lab.context(), "db", Rollback())
     await lab.report_mounted("trial", node, {"db": 1})
     (status,) = lab.view.task_statuses.values()

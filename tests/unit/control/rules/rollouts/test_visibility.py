@@ -43,15 +43,15 @@ async def fail_rotation(lab, settings, report):
     node = await lab.join("n1")
     service = await lab.create_service("trial", "db", labels=RED, **settings)
     duty = lab.duty()
-    await lab.run_placement(duty)
+    await lab.run_rounds(duty)
     await lab.report_mounted("trial", node, {"db": 1})
     response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
     for _ in range(4):
-        await lab.run_placement(duty)
+        await lab.run_rounds(duty)
         await lab.report_mounted("trial", node, {"db": 1 if "error" in report else 2})
         status = lab.view.task_statuses[task_id(service.record.id, node)].record
         await lab.write(msgspec.structs.replace(status, **report))
-    await lab.run_placement(duty)
+    await lab.run_rounds(duty)
     return response.body["rollout"]
 
 

@@ -67,7 +67,7 @@ class SharedSecret:
     async def run(self, rounds=5):
         """Run placement, and report each service's assigned version and health, `rounds` times."""
         for _ in range(rounds):
-            await self.lab.run_placement(self.duty)
+            await self.lab.run_rounds(self.duty)
             for name, number in zip(NAMES, self.get_versions(), strict=True):
                 await self.lab.report_mounted(
                     name, self.node, {"db": number}, self.errors.get(name, "")
@@ -75,7 +75,7 @@ class SharedSecret:
                 status = self.lab.view.task_statuses[self.task(name).id].record
                 is_healthy = name not in self.failing or number == 1
                 await self.lab.write(msgspec.structs.replace(status, healthy=is_healthy))
-        await self.lab.run_placement(self.duty)
+        await self.lab.run_rounds(self.duty)
 
     async def rotate(self, rounds=5):
         context = self.lab.context(self.ann)
@@ -249,10 +249,10 @@ async def test_failed_service_update_does_not_roll_back_to_a_compromised_secret(
     await lab.create_secret("other")
     await expose(lab)
     update = await lab.services.update(lab.context(), "app", fleet.draft("other"))
-    await fleet.run_rounds()
+    await fleet.run_placement()
     canary = next(n for n in fleet.nodes if lab.view.holds.spec(fleet.task(n)) is None)
     await lab.report_mounted("app", canary, {}, error="no space")
-    await fleet.run_rounds()
+    await fleet.run_placement()
     assert fleet.rollout(update.body["rollout"]).state is RolloutState.PAUSED
     (reference,) = lab.view.service_by_name("app").record.spec.references
     assert reference.secret_id == lab.view.secret_by_name("other").record.id
@@ -326,7 +326,7 @@ async def test_team_is_warned_while_its_service_pins_a_revoked_secret_version(ho
 async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
     lab = hooked.control
     await lab.create_service("trial", "db", labels=RED, uid=21_001, update=ROLLS_BACK)
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     await hooked.start()
     await hooked.acknowledge(5)
     await lab.report_mounted("trial", hooked.node_id, {"db": 1}, error="no space")

@@ -43,7 +43,7 @@ async def report(rotating, notice, after_s=0.0):
         await lab.write(
             replace(status.record, healthy=True, on_change_error=notice if number > 1 else "")
         )
-        await lab.run_placement(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
 
 
 async def rotate(rotating, notice, **draft):
@@ -172,7 +172,7 @@ async def test_crash_still_delays_revocation_after_the_node_loses_its_files(rota
     await rotate(rotating, RESTART_FAILED)
     (status,) = lab.view.task_statuses.values()
     await lab.write(replace(status.record, mounted=(), on_change_error=""))
-    await lab.run_placement(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
     await report(rotating, UNPROVEN, after_s=600)
     assert b"first" in rotating.party.accepted
 

@@ -57,13 +57,13 @@ async def test_secrets_audit_lists_a_detach_caused_by_a_rollouts_rollback(fleet,
     await fleet.set_up()
     await lab.create_secret("next")
     rollout = await fleet.update_service("next")
-    await fleet.run_rounds()
+    await fleet.run_placement()
     if by_hand:
         await fleet.roll_back(rollout)
     else:
         (canary,) = (node for node in fleet.nodes if lab.view.holds.spec(fleet.task(node)) is None)
         await lab.report_mounted("app", canary, {"db": 1}, error="no space")
-        await fleet.run_rounds()
+        await fleet.run_placement()
     ((_, _, resource, detail),) = await search_audit(lab, "secret/next", "rollout")
     assert detail.endswith("attached: secret/db; detached: secret/next")
     assert "app" in resource + detail

@@ -113,7 +113,7 @@ async def test_rotations_share_a_transaction_unless_their_rollouts_are_large(lab
     await create_secrets(lab, build_secret("db"), build_secret("web"))
     await lab.create_service("app", "db", "web")
     await lab.join("n1")
-    await lab.run_placement(lab.duty())
+    await lab.run_rounds(lab.duty())
     rotated = (await rotate_secrets(lab, "db", "web")).body["secrets"]
     rollouts = [lab.view.rollouts.get(secret["rollout"]) for secret in rotated]
     assert [(rollout.record.name, len(rollout.record.targets)) for rollout in rollouts] == [
