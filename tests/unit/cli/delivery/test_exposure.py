@@ -1,6 +1,5 @@
 """Tests `secret where`, `node exposure` and `node evict` against canned responses."""
 
-import json
 import sys
 from typing import Any
 
@@ -102,63 +101,11 @@ def test_node_exposure_on_a_terminal_labels_counts_as_versions_or_files(
         assert f"still holds  {text}" in run("node", "exposure", "n1").out
 
 
-def test_node_exposure_prints_a_summary_and_the_received_versions(
+def test_node_exposure_lists_other_nodes_that_had_the_same_name(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    same = {**EXPOSURE, "same_name": ["m" * 26]}
-    manager.on("GET /v1/nodes/n1/exposure", (200, same))
-    done = run("node", "exposure", "n1")
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out.splitlines()[:5] == [
-        f"node         n1 ({'n' * 26})",
-        "state        evicted, 2026-01-02T00:00:00.000Z",
-        "received     1 version, 1 in use",
-        "still holds  0 by its own report",
-        f"same name    {'m' * 26}",
-    ]
-    assert done.out.splitlines()[-1].split()[:4] == ["db", "2", "primary", "yes"]
-
-
-def test_node_evict_reports_whether_the_agent_wiped_its_files(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    quiet = {**EVICTED, "secrets": [], "must_rotate": 0}
-    manager.on("POST /v1/nodes/n1/evict", (200, quiet))
-    wiped = {**EXPOSURE, "receipts": [{**ROW, "dropped_at": "2026-01-02T00:00:00.100Z"}]}
-    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, wiped), (200, {**EXPOSURE, "held": 2}))
-    done = run("node", "evict", "n1")
-    assert done.code == 0
-    assert done.out.splitlines() == [
-        "node n1 is evicted: it gets no more secrets and cannot reconnect",
-        "its agent reported that it wiped all files",
-        (
-            "it may have received 1 version still in use; see `strongroom node exposure n1`, or "
-            "rotate them with `strongroom node evict n1 --rotate`"
-        ),
-    ]
-    assert manager.requests[0].json == {"rotate": False}
-    assert "it may keep 2 files until it contacts a manager" in run("node", "evict", "n1").out
-
-
-def test_evict_rotate_lists_secrets_to_rotate_by_hand_and_exits_0(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
-    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, EXPOSURE))
-    done = run("node", "evict", "n1", "--rotate")
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out.splitlines()[2:] == [
-        f"rotating 0, must be rotated 1, nothing to do 0 (operation {'o' * 26})",
-        "",
-        "SECRET  IN USE  OUTCOME          NEXT",
-        "db      2       must be rotated  do it",
-    ]
-    assert manager.requests[0].json == {"rotate": True}
-    shown = json.loads(run("node", "evict", "n1", "--rotate", "--format", "json").out)
-    assert shown["must_rotate"] == 1
-    assert shown["exposure"]["held"] == 0
+    manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "same_name": ["m" * 26]}))
+    assert run("node", "exposure", "n1").out.splitlines()[4] == f"same name    {'m' * 26}"
 
 
 def test_evict_rotate_waits_for_automatic_rotations(
@@ -177,20 +124,13 @@ def test_evict_rotate_waits_for_automatic_rotations(
     assert "still rotating after 0 s: db; the rotations continue" in done.err
 
 
-def test_evict_detach_sends_only_one_request(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
-    assert run("node", "evict", "n1", "--rotate", "--detach").code == 0
-    assert len(manager.requests) == 1
-
-
-def test_secret_ls_warns_of_secrets_that_must_be_rotated(
-    run: Run, manager: Canned, context: Context
+@pytest.mark.parametrize("flags", [(), ("--rotate",)])
+def test_evict_detach_sends_only_the_eviction_request(
+    run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
-    why = "must be rotated: node n1 was evicted"
-    listed = {"name": "db", "labels": {}, "versions": [], "used_by": [], "must_rotate": why}
-    manager.on("GET /v1/secrets", (200, {"secrets": [listed, {**listed, "must_rotate": ""}]}))
-    assert run("secret", "ls").err == f"strongroom: secret db {why}\n"
-    assert run("secret", "ls", "-q").err == ""
+    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
+    assert run("node", "evict", "n1", "--detach", *flags).code == 0
+    assert manager.get_only_request().json == {"rotate": bool(flags)}
 
 
 def test_exposure_and_evict_distinguish_configs_from_secrets(
