@@ -43,7 +43,7 @@ def test_saved_backup_can_be_decrypted_with_its_unlock_key() -> None:
     assert root_key == SecretBytes(bytes.fromhex(known["root_key"]))
 
 
-def test_saved_incremental_backups_in_format_2_still_decrypt() -> None:
+def test_saved_incremental_backup_in_backup_format_2_still_decrypts() -> None:
     """The sample incremental backup records one removed secret and one new secret."""
     known = json.loads((HERE / "backup_v2.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
@@ -113,7 +113,7 @@ def test_audit_export_does_not_decrypt_with_the_wrong_root_key(tmp_path: Path) -
         list(ExportReader(path, SecretBytes(bytes(32))).read_records())
 
 
-def test_saved_delivery_record_in_format_2_decodes_to_its_delivery_receipts() -> None:
+def test_delivery_record_saved_in_store_format_2_still_decodes() -> None:
     known = json.loads((HERE / "delivery_record_v2.json").read_text())
     stored = bytes.fromhex(known["record"])
     record = decode(Kind.DELIVERY, stored)

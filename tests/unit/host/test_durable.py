@@ -47,7 +47,7 @@ def test_create_refuses_to_overwrite_existing_file(tmp_path: Path) -> None:
     assert list_names(tmp_path) == ["seal"]
 
 
-def test_replacing_writes_a_new_private_file(tmp_path: Path) -> None:
+def test_replacing_a_file_creates_a_new_one_with_mode_0600(tmp_path: Path) -> None:
     path = tmp_path / "seal"
     path.write_bytes(b"old")
     path.chmod(0o644)
@@ -147,7 +147,7 @@ def test_erase_does_not_overwrite_file_that_is_open_for_reading(tmp_path: Path, 
 
 
 @each_erasure
-def test_old_key_is_not_overwritten_if_directory_fsync_fails(
+def test_erasing_a_key_file_does_not_zero_its_content_if_the_directory_fsync_fails(
     tmp_path: Path, erase: Erase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail_for_directories(descriptor: int) -> None:

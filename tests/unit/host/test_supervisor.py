@@ -27,7 +27,7 @@ async def wait_for_notifications(notifications: NotifySocket, *lines: str) -> No
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-async def test_ready_is_sent_once_and_status_on_every_change(
+async def test_daemon_notifies_systemd_of_readiness_once_and_of_every_status_change(
     tmp_path: Path, abstract: bool
 ) -> None:
     states = [""]

@@ -29,14 +29,14 @@ def run_swap_check(prefix, uid=0, release="6.12.0"):
     return json.loads(subprocess.check_output(command))
 
 
-def test_swap_error_message_keeps_its_advice_when_truncated_for_storage(tmp_path):
+def test_error_about_active_swap_keeps_its_advice_when_cut_to_the_maximum_length(tmp_path):
     obstacle, strength, detail = run_swap_check(without_noswap(tmp_path, has_swap=True))
     assert strength == "insecure"
     assert REMEDY in detail
     assert REMEDY in obstacle[:ERROR_LENGTH]
 
 
-def test_missing_noswap_support_is_accepted_while_swap_is_off(tmp_path):
+def test_lack_of_the_noswap_mount_option_is_tolerated_while_swap_is_off(tmp_path):
     assert run_swap_check(without_noswap(tmp_path, has_swap=False))[:2] == ["", "weak"]
 
 

@@ -47,6 +47,6 @@ def test_check_command_finds_the_running_exercise_through_environment_variables(
 
 
 @pytest.mark.usefixtures("running_task")
-def test_directory_flag_overrides_sourced_env_file(tmp_path, capsys):
+def test_directory_flag_overrides_the_exercise_directory_set_in_the_environment(tmp_path, capsys):
     assert main(["lab", "task", "--hint", "--directory", str(tmp_path / "other")]) == 2
     assert "run `. DIR/env` first" in capsys.readouterr().err

@@ -50,7 +50,7 @@ def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_rotation_hooks_password_is_generated_once_and_is_absent_from_the_printed_sql(
+def test_installing_a_rotation_hook_generates_a_password_once_and_prints_only_its_hash(
     install, hooks
 ):
     statements, files = install(), read_files(hooks)
@@ -61,7 +61,9 @@ def test_rotation_hooks_password_is_generated_once_and_is_absent_from_the_printe
     assert read_files(hooks) == files
 
 
-def test_supplied_password_file_is_copied_and_no_sql_is_printed(install, hooks):
+def test_installing_a_rotation_hook_copies_a_supplied_password_file_and_prints_no_sql(
+    install, hooks
+):
     (hooks.parent / "db.password").write_text("mine")
     assert install() == ""
     assert read_files(hooks)["db.password"] == "mine"
@@ -71,7 +73,9 @@ BLOG = {"address": "blog-db-1", "secret": "blog-password"}
 
 
 @pytest.mark.parametrize("first", [{}, {"type": "mariadb"}])
-def test_second_project_cannot_reuse_first_projects_password_file(install, hooks, first):
+def test_rotation_hook_cannot_reuse_the_password_file_of_another_compose_project(
+    install, hooks, first
+):
     if first:
         (hooks.parent / "db.password").write_text("of-the-shop")
     install(**first)

@@ -19,6 +19,8 @@ def test_lab_and_small_cluster_compose_files_share_no_volume():
 
 
 def test_lab_compose_file_uses_only_short_volume_syntax():
-    """With the long syntax, docker-compose 1.29 reuses the volumes of a replaced container."""
+    """If volumes are declared in Compose's long syntax, docker-compose 1.29 gives a recreated
+    container the volumes of the old one. The short syntax avoids that.
+    """
     services = load("docker-compose.yml")["services"].values()
     assert {type(mount) for service in services for mount in service.get("volumes", ())} == {str}

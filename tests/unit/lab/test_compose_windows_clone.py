@@ -16,7 +16,7 @@ SAMPLES = (
 )
 
 
-def test_autocrlf_changes_no_file(tmp_path: Path) -> None:
+def test_git_checkout_with_autocrlf_keeps_the_committed_line_endings(tmp_path: Path) -> None:
     for name in (".gitattributes", *SAMPLES):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(REPOSITORY / name, tmp_path / name)

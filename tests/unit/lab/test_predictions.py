@@ -17,9 +17,9 @@ QUESTION = Question("Can blue read it?", ("yes", "no"), "no", ("kept out",), "It
 
 @pytest.fixture
 def play(monkeypatch):
-    """A function that runs one quiz step and returns its output and exit code.
+    """A function that runs a lab step with a quiz question, and returns its output and exit code.
 
-    `checks` maps each check to its result, or to None if the check was skipped.
+    Its `checks` argument maps each check's name to its result, or to None for a skipped check.
     """
 
     def play_step(typed, checks, *, waits=True, can_be_shown=True):

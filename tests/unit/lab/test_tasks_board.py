@@ -51,7 +51,9 @@ def test_joining_requires_the_class_code(file: Path, monkeypatch) -> None:
 
 @pytest.mark.threat("T-169")
 @pytest.mark.control("T-169", without="lab/tasks/results.py::is_student")
-def test_student_cannot_get_classmates_key_or_report_as_them(file: Path, monkeypatch) -> None:
+def test_student_cannot_impersonate_a_classmate_to_get_a_key_or_report_progress(
+    file: Path, monkeypatch
+):
     group = Class.load(file)
     alice, eve = group.student("alice"), group.student("eve")
     taking, speaking = Joining(group.code, "alice", eve.proof), Report("alice", eve.proof, WORKING)
@@ -106,7 +108,7 @@ def test_full_class_refuses_new_student(file: Path) -> None:
     assert "ask the trainer" in post(file, "/join", Joining(group.code, "late"))["error"]
 
 
-def test_stuck_students_are_listed_first_with_the_reason() -> None:
+def test_board_lists_stuck_students_first_and_says_why_they_are_stuck() -> None:
     group, now_s = Class(), time.time()
     reports = {
         "busy": (Progress("rotate", "working", 60, hints=2, failed_checks=2), 0),

@@ -9,7 +9,7 @@ from strongroom.lab.tasks.registry import TASKS
 
 
 @pytest.mark.parametrize("name", [task.name for task in TASKS])
-def test_debrief_has_text_in_every_section_and_valid_reference_ids(name):
+def test_exercise_debrief_has_no_empty_section_and_cites_well_formed_cwe_or_mitre_ids(name):
     debrief = load_debrief(name)
     assert all(text.strip() for text in debrief.sections.values())
     assert debrief.entries

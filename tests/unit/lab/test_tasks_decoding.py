@@ -39,7 +39,7 @@ OTHER = KEY[:-1] + b"y"
         "iconv -t UTF-16",
     ],
 )
-def test_encoded_value_is_found_at_each_alignment(command):
+def test_encoded_secret_is_found_regardless_of_its_byte_offset(command):
     for shift in range(4):
         plain = b"x" * shift + KEY
         encoded = subprocess.check_output(["sh", "-c", command], input=plain)

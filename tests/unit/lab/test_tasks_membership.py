@@ -32,7 +32,9 @@ def board(tmp_path: Path) -> Iterator[tuple[str, str]]:
             page.kill()
 
 
-def test_joining_under_new_name_warns_and_old_name_can_rejoin(board, tmp_path: Path) -> None:
+def test_student_can_rejoin_a_class_after_another_student_replaced_the_key_file(
+    board, tmp_path: Path
+):
     file = tmp_path / "student.key"
     membership.join(file, *board, "alice")
     alice = Student.load(file)

@@ -37,7 +37,7 @@ def test_ctf_flag_matches_the_documented_hmac() -> None:
     )
 
 
-def test_submitted_result_counts_once_and_only_for_its_own_student_and_exercise(
+def test_ctf_flag_counts_once_and_only_for_the_student_and_exercise_it_was_made_for(
     group: Class, tmp_path: Path
 ):
     file = tmp_path / "student.key"

@@ -23,7 +23,7 @@ def get_stuck_reason(memory: Memory) -> str:
     return judge_standing("alice", Heard(memory.describe_progress("working"), 0), 10, 0).stuck
 
 
-def test_only_failed_checks_since_the_last_correct_step_make_a_student_stuck() -> None:
+def test_student_no_longer_counts_as_stuck_after_solving_a_step() -> None:
     memory = Memory("stolen-node", {})
     for _ in range(3):
         memory.record_check({1: ["a member"], 2: ["accepted"], 3: ["in use"]})

@@ -116,7 +116,7 @@ def test_audit_checkpoint_signed_by_a_non_manager_is_refused(
 
 
 @pytest.mark.threat("T-55")
-def test_audit_checkpoint_signed_by_another_cluster_or_the_wrong_manager_is_refused(
+def test_audit_checkpoint_is_refused_unless_signed_by_the_manager_and_cluster_named_in_it(
     authority: ClusterAuthority,
 ) -> None:
     other = ClusterAuthority()

@@ -93,7 +93,9 @@ WRONG = {
 
 
 @pytest.mark.parametrize("form", [*RIGHT, *WRONG])
-def test_ca_file_in_any_format_verifies_only_servers_under_its_cas(certificates, tmp_path, form):
+def test_ca_file_in_any_format_verifies_only_server_certificates_that_its_cas_issued(
+    certificates, tmp_path, form
+):
     authorities = read_authorities(run_script((RIGHT | WRONG)[form], certificates), "file")
     assert "PRIVATE" not in authorities
     assert read_authorities(authorities.encode(), "request") == authorities

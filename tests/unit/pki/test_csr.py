@@ -90,7 +90,7 @@ def test_csrs_for_the_same_key_have_the_same_public_key_digest() -> None:
     assert digests != {csr.public_key_digest(csr.new_key().public_key())}
 
 
-def test_signature_of_a_rejoin_request_verifies_only_with_its_csr_and_the_old_key() -> None:
+def test_rejoin_signature_verifies_only_for_the_signed_csr_and_the_previous_node_key() -> None:
     old, new = csr.new_key(), csr.new_key()
     request = csr.make_csr(new)
     signature = csr.sign_return_request(old, request)
@@ -120,7 +120,9 @@ def authority() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def test_valid_received_certificate_yields_identity_and_validity(authority: ClusterAuthority):
+def test_validating_a_received_certificate_returns_its_identity_and_validity_period(
+    authority: ClusterAuthority,
+):
     held = authority.issue(Kind.OPERATOR, "alice")
     leaf = check_received([held.der], held.key_pem, authority.control_der)
     assert str(leaf.identity) == f"spiffe://{authority.trust_domain}/operator/alice"

@@ -12,7 +12,7 @@ def token(entropy) -> JoinToken:
     return JoinToken.new("00" * 32, entropy)
 
 
-def test_new_token_is_read_back_from_a_file(token: JoinToken) -> None:
+def test_join_token_round_trips_through_text_with_a_trailing_newline(token: JoinToken) -> None:
     assert {JoinToken.read(SecretBytes(f"{token.format()}\n".encode()))} == {token}
 
 

@@ -22,8 +22,10 @@ def test_grace_period_lasts_seven_days_from_certificate_expiry() -> None:
     assert not may_return(START, [], START + 7 * DAY + timedelta(seconds=1))
 
 
-def test_grace_period_starts_after_outage_in_which_certificate_expired() -> None:
-    """Nodes must reconnect without help after the cluster was off for three weeks."""
+def test_rejoin_grace_period_starts_after_an_outage_if_the_certificate_expired_during_it() -> None:
+    """Node certificates expire while a cluster is switched off for weeks, yet the nodes must
+    reconnect afterwards without an operator's help.
+    """
     outage = (START - DAY, START + 21 * DAY)
     assert return_deadline(START, [outage]) == START + 28 * DAY
     assert may_return(START, [outage], START + 22 * DAY)
@@ -35,7 +37,7 @@ def test_grace_period_starts_after_outage_in_which_certificate_expired() -> None
     [(START - 9 * DAY, START - DAY), (START + DAY, START + 30 * DAY)],
     ids=["before", "after"],
 )
-def test_outage_before_or_after_expiry_does_not_extend_grace_period(
+def test_outage_does_not_extend_the_grace_period_unless_the_certificate_expired_during_it(
     outage: tuple[datetime, datetime],
 ) -> None:
     assert return_deadline(START, [outage]) == START + 7 * DAY

@@ -91,8 +91,8 @@ def test_loading_a_key_leaves_no_descriptor_open(cluster: ClusterAuthority) -> N
 
 @pytest.mark.needs_root
 def test_key_loads_in_non_dumpable_process(cluster: ClusterAuthority, tmp_path: Path) -> None:
-    """TLS keys are loaded through /proc/self. That must still work after PR_SET_DUMPABLE 0 makes
-    the root user its owner.
+    """TLS keys are loaded through /proc/self, which belongs to the root user once a process sets
+    PR_SET_DUMPABLE to 0. An unprivileged process must still be able to load them.
     """
     manager = cluster.issue(Kind.MANAGER)
     script = (
@@ -203,7 +203,7 @@ def test_reloaded_context_trusts_new_ca_and_rejects_old_ca(cluster: ClusterAutho
 
 
 @pytest.mark.parametrize("who", ["expired", "foreign", "node", "lenient"])
-def test_reload_refuses_unusable_or_weaker_context_and_keeps_the_old(
+def test_tls_reload_is_refused_if_the_certificate_is_invalid_or_clients_go_unverified(
     cluster: ClusterAuthority, who: str
 ) -> None:
     past = ManualClock(Clock().now() - timedelta(hours=2))
@@ -231,7 +231,9 @@ def test_server_refuses_a_client_without_a_certificate(cluster: ClusterAuthority
             tls.try_handshake(server, client, TRUST_DOMAIN)
 
 
-def test_only_the_unverified_context_accepts_any_server(cluster: ClusterAuthority) -> None:
+def test_tls_client_context_verifies_the_server_unless_created_as_unverified(
+    cluster: ClusterAuthority,
+):
     assert tls.unverified_context().verify_mode == ssl.CERT_NONE
     assert tls.client_context(cluster.control_der).verify_mode == ssl.CERT_REQUIRED
 
@@ -255,7 +257,7 @@ def test_memory_that_held_a_key_is_overwritten(
         assert set(memory.read()) == {0}
 
 
-def test_issuer_of_a_callers_certificate_is_identified_by_the_cas_key_id(cluster: ClusterAuthority):
+def test_caller_identity_includes_the_key_id_of_the_issuing_ca(cluster: ClusterAuthority):
     issuer = tls.caller_from_der(cluster.issue(Kind.NODE).der).issuer
     assert issuer == tls.key_id_of(cluster.control_der[0]) != tls.key_id_of(cluster.root_der)
 

@@ -12,7 +12,7 @@ RANDOM = "abcdefghij234567abcdefghij"
 GUESSES = [SecretBytes(word) for word in (b"secret", b"hunter2", b"letmein")]
 
 
-def test_request_id_with_a_keyed_hash_is_valid_and_depends_on_value_name_and_key() -> None:
+def test_hash_in_a_request_id_depends_on_the_secret_value_secret_name_and_hash_key() -> None:
     sent = marked(RANDOM, KEY, "db", GUESSES[1])
     assert is_id(sent)
     assert marked(sent, KEY, "db", GUESSES[1]) == sent
@@ -21,7 +21,7 @@ def test_request_id_with_a_keyed_hash_is_valid_and_depends_on_value_name_and_key
     assert marked(sent, OTHER, "db", GUESSES[1]) != sent
 
 
-def test_keyed_hash_of_a_value_made_by_release_0_2_0_is_recognised() -> None:
+def test_value_hash_in_a_request_id_from_release_0_2_0_is_still_recognised() -> None:
     released = "abcdefghij7xmffos3z4aol3m6"
     assert marked(released, KEY, "db", GUESSES[1]) == released
 

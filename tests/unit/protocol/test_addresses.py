@@ -73,7 +73,7 @@ def test_non_loopback_or_malformed_url_is_refused(url: str) -> None:
         ("cafe", None),
     ],
 )
-def test_only_complete_ip_address_has_an_address_family(
+def test_address_family_is_detected_only_for_a_complete_ip_address(
     host: str, family: socket.AddressFamily | None
 ) -> None:
     assert family_of(host) is family

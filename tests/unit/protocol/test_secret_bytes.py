@@ -72,14 +72,14 @@ def test_wipe_leaves_zeros_of_the_same_length() -> None:
     assert secret.reveal() == bytes(len(CANARY))
 
 
-def test_secret_copies_its_source_buffer() -> None:
+def test_secret_bytes_keeps_its_value_when_the_source_buffer_is_overwritten() -> None:
     source = bytearray(CANARY)
     secret = SecretBytes(source)
     source[:] = bytes(len(source))
     assert secret.reveal() == CANARY
 
 
-def test_secret_equals_same_secret_but_never_plain_bytes() -> None:
+def test_secret_bytes_objects_compare_by_value_but_never_equal_plain_bytes() -> None:
     assert SecretBytes(CANARY) == SecretBytes(CANARY)
     assert SecretBytes(CANARY) != SecretBytes(CANARY + b"x")
     assert SecretBytes(CANARY) != CANARY

@@ -156,7 +156,7 @@ def test_escape_format_is_refused_where_value_would_be_misparsed(escape: str, te
         parse(build_template(escape, text))
 
 
-def test_escape_formats_added_after_release_0_2_0_require_an_agent_capability() -> None:
+def test_escape_formats_newer_than_release_0_2_0_need_an_agent_that_announces_support() -> None:
     released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
     words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
     words += ['field "a"', "base64", "base64-decode"]

@@ -16,7 +16,7 @@ LOW_ORDER_POINTS = [
 ]
 
 
-def test_framing_keeps_boundaries_between_parts_unambiguous() -> None:
+def test_length_prefixes_make_concatenated_byte_strings_unambiguous() -> None:
     assert aead.frame(b"ab", b"c") != aead.frame(b"a", b"bc")
     assert aead.frame(b"a") != aead.frame(b"a", b"")
     assert aead.frame(b"ab") == b"\0\0\0\2ab"
@@ -32,7 +32,7 @@ def test_derived_keys_differ_by_salt_and_by_info() -> None:
     assert {len(key) for key in derived} == {32}
 
 
-def test_blinded_name_depends_on_both_key_and_label() -> None:
+def test_keyed_hash_of_a_name_depends_on_both_the_key_and_the_name() -> None:
     other = SecretBytes(bytes(32))
     blinded = {aead.blind(key, label) for key in (KEY, other) for label in (b"a", b"b")}
     assert len(blinded) == 4

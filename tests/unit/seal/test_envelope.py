@@ -57,7 +57,7 @@ def test_encrypted_record_decrypts_to_its_plaintext(
     assert opened.plaintext == PLAINTEXT
 
 
-def test_encrypted_record_reveals_only_its_format_key_epoch_and_generation_number(sealed: bytes):
+def test_encrypted_record_has_a_readable_header_but_hides_its_plaintext(sealed: bytes):
     assert peek(sealed) == Header(FORMAT, 1, 7)
     assert PLAINTEXT not in sealed
     assert len(sealed) == HEADER_SIZE + aead.SALTED_OVERHEAD + aead.MINIMUM_SIZE

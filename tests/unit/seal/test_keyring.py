@@ -63,7 +63,7 @@ def test_storage_keys_depend_on_the_keyrings_index_key(keyring: Keyring, entropy
     assert keyring.engine_key("secret", "one") != other.engine_key("secret", "one")
 
 
-def test_storage_keys_of_a_record_stream_sort_by_sequence_number(keyring: Keyring) -> None:
+def test_storage_keys_of_sequential_records_sort_by_sequence_number(keyring: Keyring) -> None:
     sequences = [0, 1, 255, 256, 2**32, MAX_SEQUENCE]
     keys = [keyring.stream_key("audit", sequence) for sequence in sequences]
     assert keys == sorted(keys)
@@ -81,7 +81,7 @@ def test_sequence_out_of_range_raises_invariant_violation(keyring: Keyring, sequ
         keyring.stream_key("audit", sequence)
 
 
-def test_key_rotation_keeps_storage_keys_and_older_encryption_keys(
+def test_key_rotation_keeps_old_encryption_keys_and_does_not_move_records(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     newer = keyring.with_new_epoch(entropy)
@@ -237,7 +237,9 @@ def test_storage_key_of_a_stream_accepts_the_largest_64_bit_sequence_number(keyr
     assert keyring.stream_key("audit", 2**64 - 1).endswith(8 * b"\xff")
 
 
-def test_changing_the_keyrings_index_key_discards_cached_storage_prefixes(keyring: Keyring) -> None:
+def test_keyring_copied_with_a_new_index_key_does_not_reuse_cached_storage_prefixes(
+    keyring: Keyring,
+):
     twin = replace(keyring)
     assert keyring.kind_prefix("secret") != replace(keyring, index_key=ROOT_KEY).kind_prefix(
         "secret"

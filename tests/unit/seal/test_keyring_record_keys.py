@@ -65,7 +65,9 @@ def test_nonces_do_not_repeat_even_with_a_broken_random_source() -> None:
 
 
 def test_nonce_has_a_random_part(entropy: SeededEntropy) -> None:
-    """A counter alone would repeat on a cloned machine, which has the same salt and count."""
+    """A cloned machine continues with the same salt and counter as the original, so nonces made
+    only of a counter would repeat.
+    """
     sealer = aead.Sealer(KEY, b"kind", entropy)
     counts = {sealer.seal(b"", b"", entropy)[36:44] for _ in range(100)}
     assert len(counts) == 100
@@ -140,11 +142,12 @@ def test_key_cache_is_bounded_and_ignores_failed_decryptions(
             assert len(keyring.record_keys._openers) <= 4
 
 
-def test_record_with_a_random_nonce_decrypts_without_caching_its_key(
+def test_record_with_a_legacy_random_nonce_decrypts_without_caching_its_derived_key(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
-    """Keys are cached only for records whose nonce contains a counter. Release 0.1.0 wrote random
-    nonces, of which only one in four million is mistaken for a counter.
+    """A derived key is cached only if the record's nonce contains a counter. The random nonces of
+    release 0.1.0 therefore bypass the cache, except for the one in four million that looks like a
+    counter.
     """
     bound, info, key = b"place", b"info", keyring.epoch_key(1)
     salt, nonce = entropy.token(aead.SALT_SIZE), b"\xff" + entropy.token(aead.NONCE_SIZE - 1)

@@ -163,7 +163,7 @@ def test_seal_file_contains_no_plaintext(
 
 
 @pytest.mark.control("T-24", without="cluster/seal/unlock.py::open_seal_file")
-def test_any_key_opens_the_seal_file_if_derivation_ignores_the_unlock_key(
+def test_any_key_would_open_the_seal_file_if_key_derivation_ignored_the_unlock_key(
     path: Path,
     unlock_key: UnlockKey,
     entropy: SeededEntropy,
@@ -217,7 +217,7 @@ def test_key_returned_by_opening_a_seal_file_can_rewrite_that_file(
     assert open_seal_file(path, unlock_key)[0] == joined
 
 
-def test_error_for_a_wrong_unlock_key_starts_with_advice_that_works_while_locked(
+def test_first_advice_after_a_wrong_unlock_key_needs_no_unlocked_manager(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     """After a power loss every manager is locked, so advice to list the unlock keys with a command
@@ -255,7 +255,7 @@ def test_seal_file_with_any_modified_byte_is_rejected(
             open_seal_file(path, unlock_key)
 
 
-def test_modified_seal_file_is_rejected_despite_a_matching_digest(
+def test_modified_seal_file_is_rejected_even_if_its_checksum_is_recomputed(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -384,7 +384,7 @@ def test_zero_or_too_many_unlock_keys_raise_invariant_violation(
         seal_key.for_keys(count * [unlock_key.half], entropy)
 
 
-def test_truncated_seal_file_for_several_keys_is_reported_damaged_even_with_a_wrong_key(
+def test_truncated_seal_file_is_reported_as_damaged_even_if_the_unlock_key_is_wrong(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -411,7 +411,7 @@ def test_seal_key_repr_hides_the_verifier_and_key_slots(
     assert repr(seal_key.start) not in repr(seal_key)
 
 
-def test_data_encrypted_for_a_single_unlock_key_decrypts_only_with_its_associated_data(
+def test_data_encrypted_with_an_unlock_key_does_not_decrypt_with_other_associated_data(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key, secret = create_seal_file(path, unlock_key, CONTENTS, entropy), SecretBytes(b"s")

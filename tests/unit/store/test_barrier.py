@@ -73,7 +73,7 @@ async def test_read_barrier_needs_no_quorum_read_right_after_a_commit(lab: Store
     assert engine.barriers == 0
 
 
-async def test_commit_used_as_read_barrier_makes_other_managers_earlier_writes_visible(
+async def test_read_barrier_after_a_local_commit_shows_earlier_writes_of_other_managers(
     lab: StoreFixture,
 ) -> None:
     _, store = await open_counting_store(lab)
@@ -109,11 +109,11 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab
 
 
 @pytest.mark.parametrize(("waited_s", "barriers"), [(FRESH_S, 1), (FRESH_S / 2, 0)])
-async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_applied_late(
+async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_slow_to_reach_memory(
     lab: StoreFixture, waited_s: float, barriers: int
 ) -> None:
-    """While a manager waits for its own commit to reach its in-memory copy of the store, another
-    manager may delete a record. That commit then no longer proves that the copy is current.
+    """A recent commit normally proves that a manager's in-memory copy of the store is current. If
+    the commit is slow to reach that copy, another manager may have deleted a record meanwhile.
     """
     engine, store = await open_counting_store(lab)
     begun = store.moment()
@@ -128,7 +128,9 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_applied_la
     assert engine.barriers == barriers
 
 
-async def test_read_barrier_without_a_start_time_always_queries_the_quorum(lab: StoreFixture):
+async def test_read_barrier_queries_the_quorum_if_not_told_when_the_request_began(
+    lab: StoreFixture,
+):
     engine, store = await open_counting_store(lab)
     await create_node(store, "n1")
     await store.barrier()

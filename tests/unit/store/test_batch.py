@@ -131,7 +131,7 @@ async def test_type_of_conflict_error_depends_on_which_precondition_failed() -> 
     assert type(write.find_conflict({**held, guard: None})) is Conflict
 
 
-async def test_completing_a_cancelled_write_has_no_effect() -> None:
+async def test_cancelled_write_stays_cancelled_when_its_result_arrives() -> None:
     write = build_pending()
     write.done.cancel()
     write.succeed(1)

@@ -93,7 +93,7 @@ async def test_write_whose_reply_is_lost_succeeds_exactly_once(lab: StoreFixture
     assert list_resources(await read_audit_records(lab, store)) == ["n1", "n2"]
 
 
-async def test_a_lost_transaction_is_sent_again(lab: StoreFixture) -> None:
+async def test_transaction_that_never_reached_the_storage_engine_is_sent_again(lab: StoreFixture):
     engine, store = await open_unreliable_store(lab)
     engine.drop_next = 3
     await store.commit(build_write("n1"))
@@ -131,7 +131,7 @@ async def test_new_writes_use_another_audit_chain_while_an_earlier_write_is_unco
     assert {record.lane for record in await read_audit_records(lab, store)} == {1}
 
 
-async def test_one_transaction_is_under_way_at_a_time(lab: StoreFixture) -> None:
+async def test_store_sends_only_one_transaction_at_a_time_to_the_storage_engine(lab: StoreFixture):
     class Counting(UnreliableEngine):
         under_way = most = 0
 

@@ -71,7 +71,7 @@ def test_replay_of_a_removed_record_is_rejected(kind: Kind, replayed: tuple[int,
     assert seen.admit(kind, KEY, *replayed) == "a removed record was replayed"
 
 
-def test_record_recreated_by_a_lagging_manager_is_accepted() -> None:
+def test_record_recreated_by_a_lagging_manager_is_not_mistaken_for_a_rollback() -> None:
     # The manager saw revision 100, and missed generations 101 to 104 and the removal.
     seen = build_history(Kind.NAME, (101, b"a"), (104, b"b"))
     seen.remove(KEY)
@@ -80,7 +80,7 @@ def test_record_recreated_by_a_lagging_manager_is_accepted() -> None:
     assert seen.admit(Kind.NAME, KEY, 104, b"b") is not None
 
 
-def test_record_recreated_after_an_unseen_removal_is_accepted_only_with_a_reusable_id() -> None:
+def test_recreated_record_is_accepted_only_if_its_type_allows_reusing_ids() -> None:
     assert (
         build_history(Kind.NODE, (1, b"a")).admit(Kind.NODE, KEY, 2, b"b", recreated=True)
         is not None
@@ -90,7 +90,7 @@ def test_record_recreated_after_an_unseen_removal_is_accepted_only_with_a_reusab
     )
 
 
-def test_recreated_record_with_an_old_generation_number_is_rejected_if_history_is_full() -> None:
+def test_record_with_too_many_versions_to_track_cannot_be_recreated_at_an_old_generation() -> None:
     states = [(number, b"%d" % number) for number in range(100, 100 + history.MAX_SEALS)]
     seen = build_history(Kind.NAME, *states)
     seen.remove(KEY)

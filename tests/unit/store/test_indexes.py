@@ -59,7 +59,7 @@ def list_held_versions(*rollouts: RolloutRecord) -> list[int | None]:
     return [holds.version(build_task(node), SECRET) for node in (ONE, TWO, NEW)]
 
 
-def test_rollout_keeps_waiting_and_new_tasks_on_the_old_secret_version() -> None:
+def test_tasks_keep_the_old_secret_version_until_the_rollout_reaches_them() -> None:
     assert list_held_versions(build_rotation()) == [None, 1, 1]
     assert list_held_versions(build_rotation(canary_passed=True)) == [None, 1, None]
     assert list_held_versions(build_rotation(canary_passed=True, state=RolloutState.PAUSED)) == [
@@ -75,7 +75,7 @@ def test_rollout_can_keep_different_tasks_on_different_old_versions() -> None:
     assert list_held_versions(build_rotation(targets=targets)) == [3, 1, 1]
 
 
-def test_finished_reverting_or_all_at_once_rollout_keeps_no_task_on_an_old_version() -> None:
+def test_no_task_is_kept_on_an_old_version_if_a_rollout_is_over_reverting_or_not_staged() -> None:
     assert (
         list_held_versions(build_rotation(finished_at=9.0, state=RolloutState.FINISHED))
         == [None] * 3
@@ -85,8 +85,8 @@ def test_finished_reverting_or_all_at_once_rollout_keeps_no_task_on_an_old_versi
 
 
 def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
-    """One transaction can end a rollout and start the next, and the index may see those two changes
-    in either order.
+    """One transaction can end a rollout and start the next. The in-memory index of rollouts may see
+    these changes in either order, and must keep the new rollout in both cases.
     """
     older, newer = build_rotation("older"), build_rotation("newer", before_version=VersionNumber(4))
     over = msgspec.structs.replace(older, finished_at=9.0, state=RolloutState.SUPERSEDED)
@@ -120,7 +120,7 @@ def build_reference(secret_id: SecretId) -> SecretReference:
     return SecretReference(secret_id=secret_id, source="db", target="db")
 
 
-def test_uid_and_secrets_of_a_services_previous_spec_are_indexed_during_a_rollout() -> None:
+def test_old_uid_and_secrets_of_a_service_count_as_in_use_while_its_update_rolls_out() -> None:
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     found = holds.spec(build_task(TWO))
     assert found is not None
@@ -131,7 +131,7 @@ def test_uid_and_secrets_of_a_services_previous_spec_are_indexed_during_a_rollou
     assert holds.services_holding(SecretId("other")) == frozenset()
 
 
-def test_index_of_secrets_kept_for_a_service_uses_only_its_newest_unfinished_rollout() -> None:
+def test_only_the_newest_unfinished_rollout_of_a_service_keeps_old_secrets_in_use() -> None:
     other = SecretId("other")
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     newer = build_update("newer", references=(build_reference(other),))
@@ -155,7 +155,7 @@ class CountedReferences(tuple[SecretReference, ...]):
         return super().__iter__()
 
 
-def test_finding_services_whose_rollout_still_needs_a_secret_scans_no_service_specs() -> None:
+def test_checking_whether_a_rollout_still_needs_a_secret_scans_no_service_specs() -> None:
     """Scanning service specs would slow every listing of secrets while many rollouts run."""
     holds = RolloutHolds([build_update(references=CountedReferences([build_reference(SECRET)]))])
     CountedReferences.looks = 0
@@ -165,7 +165,7 @@ def test_finding_services_whose_rollout_still_needs_a_secret_scans_no_service_sp
     assert CountedReferences.looks == 0
 
 
-def test_rollout_change_affects_only_nodes_that_start_or_stop_waiting_for_the_update() -> None:
+def test_rollout_progress_marks_a_node_as_changed_only_if_it_starts_or_stops_waiting() -> None:
     before = build_rotation()
     released = tuple(msgspec.structs.replace(t, released_at=6.0) for t in before.targets)
     assert nodes_moved(before, build_rotation(targets=released)) == (frozenset({TWO}), False)

@@ -159,7 +159,7 @@ async def test_closed_store_is_garbage_collected(
     assert view() is None
 
 
-async def test_reloading_an_initially_empty_store_notifies_subscribers(
+async def test_reloading_an_initially_empty_store_notifies_subscribers_of_new_records(
     tmp_path: Path, seed: int
 ) -> None:
     engine = await SqliteEngine.open(tmp_path / "store.db", ManualClock())

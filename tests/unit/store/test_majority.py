@@ -60,7 +60,7 @@ async def test_paused_process_is_not_mistaken_for_a_lost_quorum(monkeypatch) -> 
     watch.cancel()
 
 
-async def test_unrelated_timeout_is_not_converted_to_no_quorum() -> None:
+async def test_timeout_is_not_reported_as_a_lost_quorum_while_the_quorum_exists() -> None:
     with pytest.raises(TimeoutError):
         async with Majority().required():
             raise TimeoutError
@@ -78,7 +78,7 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreFix
 
 
 @pytest.mark.parametrize("active", [1, 2, 3])
-async def test_manager_abandons_queued_writes_only_if_the_other_managers_form_a_majority(
+async def test_manager_asked_to_yield_fails_queued_writes_only_if_the_others_form_a_majority(
     lab: StoreFixture, active
 ) -> None:
     store = await lab.open("m1")

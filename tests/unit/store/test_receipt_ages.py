@@ -93,7 +93,7 @@ def test_indexed_cleanup_of_delivery_receipts_matches_a_full_scan(seed: int) -> 
                 assert get_orphan_times(view) == expected
 
 
-def test_cleanup_rereads_only_delivery_receipts_that_a_secret_change_could_make_obsolete(
+def test_cleanup_rereads_only_those_delivery_records_that_may_have_become_obsolete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     view = View(str.encode)

@@ -66,8 +66,8 @@ def _fields(found: object) -> tuple[msgspec.structs.FieldInfo, ...]:
 
 
 def test_no_field_added_since_store_format_3_has_a_float_default() -> None:
-    """msgspec omits a field only if its value is the very same object as its default. A float that
-    merely equals the default would be written, and older store formats refuse the field.
+    """Older store formats refuse new fields, so a new field must be omitted while it has its
+    default. msgspec recognises a default by object identity, which is unreliable for floats.
     """
     for path in (*INTRODUCED[FORMAT_3], *INTRODUCED[FORMAT_4]):
         kind, *fields = path.split(".")

@@ -141,7 +141,7 @@ def test_logging_the_fields_of_a_record_shows_no_key(
             assert find_secrets(), "the control: the same line with plain fields"
 
 
-def test_only_record_fields_known_to_be_public_use_bytes_instead_of_secret_bytes() -> None:
+def test_binary_record_fields_use_the_secret_bytes_type_unless_known_to_be_public() -> None:
     plain = [
         declared.path
         for kind, record in codec.RECORD_TYPES.items()

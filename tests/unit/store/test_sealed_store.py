@@ -95,7 +95,9 @@ async def test_second_manager_sees_a_write_after_waiting_for_its_revision(
         assert second.view.nodes.get(f"n{number}") is not None
 
 
-async def test_a_store_opened_later_shows_what_was_written(lab: StoreFixture) -> None:
+async def test_newly_opened_store_contains_records_that_another_manager_wrote_earlier(
+    lab: StoreFixture,
+):
     first = await lab.open("m1")
     await first.commit(
         Write((Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, b"v"))))
@@ -116,7 +118,9 @@ async def test_replacing_a_record_increments_its_generation_number(store: Sealed
     assert now.generation == stored.generation + 1
 
 
-async def test_stale_replacement_fails_with_the_conflicting_revision(lab: StoreFixture) -> None:
+async def test_replacing_an_outdated_record_fails_and_reports_the_revision_of_the_newer_write(
+    lab: StoreFixture,
+):
     first, second = await lab.open("m1"), await lab.open("m2")
     stored = await create_node(first, build_node_record("n1"))
     newer = await second.update(
@@ -319,7 +323,7 @@ async def test_read_barrier_makes_another_managers_completed_write_visible(lab: 
         assert second.view.nodes.get(f"n{number}") is not None
 
 
-async def test_concurrent_barriers_share_two_quorum_reads(lab: StoreFixture) -> None:
+async def test_many_concurrent_read_barriers_need_only_two_quorum_reads(lab: StoreFixture) -> None:
     called = []
     began = asyncio.Event()
 
@@ -525,14 +529,14 @@ async def test_manager_catches_up_to_the_store_revision_that_a_caller_has_seen(l
         (Revision(Incarnation(2, "later"), 1), "older incarnation"),
     ],
 )
-async def test_catch_up_fails_if_the_caller_saw_a_newer_store(
+async def test_manager_raises_unavailable_if_it_cannot_reach_the_revision_a_caller_has_seen(
     store: SealedStore, seen: Revision, why: str
 ) -> None:
     with pytest.raises(Unavailable, match=why):
         await store.catch_up(seen)
 
 
-async def test_commit_that_never_appears_in_memory_raises_outcome_unknown(
+async def test_commit_raises_outcome_unknown_if_it_never_reaches_the_in_memory_store_view(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open(engine=LaggingEngine(lab))
@@ -614,7 +618,7 @@ async def test_damaged_record_blocks_only_the_writes_that_depend_on_it(
     assert store.view.faults
 
 
-async def test_keyring_can_be_replaced_as_part_of_a_write_and_with_a_new_root_key(
+async def test_keyring_can_be_replaced_within_a_write_or_reencrypted_with_a_new_root_key(
     lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")

@@ -68,7 +68,7 @@ async def test_start_check_detects_a_deleted_record(lab: StoreFixture, store: Se
     assert await list_faults_at_start(lab) == [Kind.NODE]
 
 
-async def test_start_check_detects_a_replayed_removed_record(
+async def test_start_check_detects_a_removed_record_that_was_put_back_into_storage(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     await store.commit(Write((Create(build_node_record("n0")),)))

@@ -93,7 +93,7 @@ def test_sorting_by_name_is_refused_for_records_without_a_name() -> None:
         NameOrder([operator])
 
 
-def test_listing_by_label_scope_stays_sorted_as_labels_change(seed: int) -> None:
+def test_records_filtered_by_label_stay_sorted_by_name_as_labels_change(seed: int) -> None:
     draw, view, known = random.Random(seed), View(str.encode), dict[str, NodeRecord]()
     scopes = [{}, {"team": "red"}, {"team": "red", "env": "prod"}, {"team": "none"}]
     for turn in range(500):

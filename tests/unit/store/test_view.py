@@ -109,7 +109,9 @@ def test_delivery_receipts_are_found_by_node_and_by_task(view: View) -> None:
     assert list_ids(view.receipts_of_task(ServiceId("a"), NodeId("n2"))) == ["s/1/n2/a"]
 
 
-def test_delivery_receipt_of_a_secret_the_node_deleted_is_indexed_by_node_but_not_task(view: View):
+def test_delivery_record_is_found_by_node_but_not_by_task_once_the_node_deletes_the_file(
+    view: View,
+):
     put_records(view, msgspec.structs.replace(build_receipt("a", "n1"), dropped_at=1.0))
     assert list_ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a"]
     assert view.receipts_of_task(ServiceId("a"), NodeId("n1")) == ()

@@ -219,7 +219,7 @@ def test_missing_etcd_prints_install_command_and_fails_only_in_ci(tmp_path, name
     assert system.make_tools()[0] == 1
 
 
-def test_debian_mirror_is_found_without_apt_update_and_vendor_repositories_are_ignored(tmp_path):
+def test_debian_mirror_is_read_from_apt_sources_ignoring_vendor_repositories(tmp_path):
     system = System(tmp_path, "debian")
     system.link_programs("apt-get", "dpkg")
     vendor = "deb http://vendor.invalid/linux/debian trixie stable"

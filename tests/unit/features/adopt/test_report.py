@@ -25,7 +25,7 @@ def test_piped_adopt_report_prints_each_row_on_one_line(capsys):
     assert capsys.readouterr().out.splitlines()[3:] == [row]
 
 
-def test_next_steps_are_commands_on_a_terminal_and_sentences_in_a_pipe(capsys):
+def test_adopt_report_shows_next_steps_as_commands_on_a_terminal_and_as_prose_in_a_pipe(capsys):
     following = NextSteps()
     following.add("run it again", "Store them", "strongroom compose adopt --apply")
     report = REPORT._replace(next_steps=following.sentences)

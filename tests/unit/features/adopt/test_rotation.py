@@ -26,6 +26,6 @@ from strongroom.cluster.features.adopt.rotation import list_rotations
         ("SMTP_PASSWORD", "", "unknown"),
     ],
 )
-def test_rotation_advice_is_chosen_by_the_variables_name(name, source, kind):
+def test_advice_on_rotating_a_secret_depends_on_its_environment_variable_name(name, source, kind):
     move = Move("web", "web", "/run", variables=(Variable(name, (Insert("secret"),), source),))
     assert [rotation.kind for rotation in list_rotations({}, [move])] == [kind]

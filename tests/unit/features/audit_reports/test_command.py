@@ -160,11 +160,11 @@ def sign_checkpoint(authority: ClusterAuthority) -> dict[str, Any]:
     return dict(json.loads(file))
 
 
-def test_audit_verify_sends_the_saved_checkpoint_and_prints_the_comparison(
+def test_audit_verify_sends_a_saved_checkpoint_and_reports_whether_the_log_matches_it(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
-    """`audit verify` must be able to examine a store that was rolled back, so its request demands
-    no minimum store revision.
+    """A checkpoint can reveal that the store was rolled back. So that a rolled-back manager still
+    responds, the request of `audit verify` demands no minimum store revision.
     """
     manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(authority)))
     found = {

@@ -29,7 +29,9 @@ async def stores(
 
 @pytest.fixture
 async def lab(stores: StoreFixture) -> DispatchLab:
-    """A cluster whose node `n1` got secret `db` with config `app`, and later version 2 of `db`."""
+    """A cluster that delivered secret `db` and config `app` to node `n1`, then rotated `db` and
+    delivered it again.
+    """
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.create_secret("db")
@@ -77,8 +79,8 @@ async def test_deliveries_can_be_filtered_by_secret_config_service_or_node(
 
 
 async def test_audit_entry_of_a_delivery_stays_compatible_with_earlier_releases(lab: DispatchLab):
-    """Names are stored in a delivery's audit entry only from store format 3 on. Earlier releases do
-    not know those fields, and would compute a different hash for the entry.
+    """Earlier releases would compute a different hash for an audit entry with fields that they do
+    not know. So a delivery's entry includes node and secret names only in store format 3 or later.
     """
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
@@ -113,6 +115,6 @@ async def test_audit_log_still_shows_names_in_deliveries_after_the_objects_are_r
     assert len(await find_deliveries(lab, resource="service/web")) == 2
 
 
-async def test_damaged_records_leave_the_audit_readable(lab: DispatchLab) -> None:
+async def test_audit_log_stays_readable_when_secret_records_are_damaged(lab: DispatchLab) -> None:
     lab.view.secrets.poison("damaged")
     assert len(await find_deliveries(lab, resource="service/web")) == 2

@@ -38,7 +38,7 @@ async def read_chain(stores: StoreFixture, stream: str) -> list[AuditRecord]:
 
 
 def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
-    """Return the audit entries, with a false caller in those about a secret the attacker made."""
+    """Return the audit entries, with the caller falsified in each entry about `SECRET_NAME`."""
     return tuple(
         msgspec.structs.replace(entry, caller="somebody else")
         if SECRET_NAME in entry.resource

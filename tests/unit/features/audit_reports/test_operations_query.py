@@ -199,7 +199,7 @@ def _build_entry(action: str, detail: str) -> AuditEntry:
 
 
 @pytest.mark.threat("T-74")
-async def test_auditors_cannot_fill_the_verification_slots_reserved_for_admins(
+async def test_admin_can_verify_the_audit_log_while_auditors_flood_the_verification_queue(
     lab: ControlLab,
 ) -> None:
     """Verifications queue up, because each reads the whole store. Auditors must not be able to lock

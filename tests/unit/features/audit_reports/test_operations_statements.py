@@ -113,7 +113,7 @@ async def test_signed_checkpoint_reveals_a_rollback_of_both_store_and_audit_log(
         ({"checkpoint": 9}, "rolled back to before a trim in the signed checkpoint"),
     ],
 )
-async def test_checkpoint_ahead_of_the_store_is_reported_as_a_rollback(
+async def test_audit_checkpoint_newer_than_the_store_reveals_a_store_rollback(
     lab: ControlLab, statements: AuditStatements, signer: Signer, changes: Changes, message: str
 ) -> None:
     await lab.create_secret("a")
@@ -123,10 +123,12 @@ async def test_checkpoint_ahead_of_the_store_is_reported_as_a_rollback(
     assert message in join_problems(verdict)
 
 
-async def test_restored_store_with_all_checkpointed_entries_verifies(
+async def test_audit_checkpoint_still_verifies_after_a_restore_that_lost_no_audit_entries(
     lab: ControlLab, statements: AuditStatements
 ) -> None:
-    """Revision numbers restart after a restore, so only the audit chains are compared."""
+    """Revision numbers restart after a restore. So verification ignores the checkpoint's revision,
+    and compares only the hash chains of the audit log.
+    """
     file = await statements.make(AUDITOR)
     stored = lab.view.cluster.get(CLUSTER_ID)
     assert stored is not None
@@ -166,7 +168,7 @@ async def test_signed_checkpoint_still_verifies_after_the_audit_is_trimmed(
         assert verdict["compared"]["forgotten"] == []
 
 
-async def test_checkpoint_verifies_after_audit_records_from_before_a_restart_are_trimmed(
+async def test_audit_checkpoint_still_verifies_after_a_manager_restarts_and_trims_the_log(
     lab: ControlLab,
     stores: StoreFixture,
     statements: AuditStatements,

@@ -131,7 +131,7 @@ async def test_export_and_import_preserve_every_name_value_and_label(
     assert all(entry.labels == labels for entry in entries)
 
 
-def test_export_of_several_batches_is_imported_only_if_complete(
+def test_import_refuses_a_backup_export_with_a_missing_truncated_or_repeated_batch(
     run: Run, manager: Canned, context: Context
 ) -> None:
     secrets = [ExportedSecret(f"S_{number}", {}, b"x") for number in range(2 * BATCH_SECRETS + 1)]

@@ -95,8 +95,10 @@ async def test_cancelled_scheduled_backup_leaves_no_file(
     assert not list_backup_files(schedule)
 
 
-async def test_full_disk_is_reported_and_the_last_good_backup_is_kept(lab: BackupLab) -> None:
-    """When backups are on another disk than the store, they may use all of that disk's space."""
+async def test_backup_to_a_full_disk_reports_an_error_and_keeps_the_previous_backup(lab: BackupLab):
+    """No space is reserved for the store on a separate backup disk, so a backup fails there only if
+    it does not fit.
+    """
     with unmount_afterwards(lab.directory / "mounts") as mounts:
         directory = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
         schedule = replace(build_schedule(lab, keep=1), directory=directory)
@@ -137,7 +139,7 @@ async def test_scheduled_backup_leaves_disk_space_for_the_store(
     assert not list_backup_files(schedule)
 
 
-async def test_failed_backup_command_is_retried_with_the_same_file(lab: BackupLab) -> None:
+async def test_failed_backup_upload_is_retried_without_creating_a_new_backup(lab: BackupLab):
     """If each retry created a new backup, retention would delete the older good backups."""
     stored = lab.directory / "stored"
     script = f'test -d {stored} || {{ echo "no such \x1b[31mbucket"; exit 3; }}; cat > {stored}/$0'
@@ -161,7 +163,9 @@ async def test_failed_backup_command_is_retried_with_the_same_file(lab: BackupLa
     assert status == BackupStatus(DAY_S, lab.founded.clock.now_s() - 600.0)
 
 
-async def test_backup_command_fails_on_timeout_missing_program_or_signal(lab: BackupLab) -> None:
+async def test_backup_upload_fails_if_its_command_times_out_does_not_exist_or_is_killed(
+    lab: BackupLab,
+):
     path = await lab.create()
     with pytest.raises(HookFailed, match="did not end within"):
         await send(("sleep", "1000000"), path, limit_s=0.01)
@@ -172,7 +176,9 @@ async def test_backup_command_fails_on_timeout_missing_program_or_signal(lab: Ba
     assert len(logs[0]["output"]) == 2_000
 
 
-async def test_backup_schedule_settings_are_refused_if_the_feature_is_unavailable(lab: BackupLab):
+async def test_manager_without_the_backup_schedule_feature_refuses_backup_schedule_settings(
+    lab: BackupLab,
+):
     plain = lab.founded.config
     daily = replace(plain, backup_every=timedelta(days=1), backup_directory=lab.directory)
     FEATURES.check_settings(daily)
@@ -181,7 +187,7 @@ async def test_backup_schedule_settings_are_refused_if_the_feature_is_unavailabl
         Features().check_settings(daily)
 
 
-async def test_clear_status_removes_backup_status_from_the_manager_record(lab: BackupLab) -> None:
+async def test_backup_status_can_be_cleared_from_a_manager_record(lab: BackupLab) -> None:
     schedule = build_schedule(lab)
     await build_scheduler(lab, schedule).attempt(schedule)
     assert get_backup_status(lab) is not None

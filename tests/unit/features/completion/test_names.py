@@ -72,7 +72,7 @@ def test_completion_output_matches_how_the_shell_split_the_last_word(
     assert done.err == ""
 
 
-def test_completion_prints_valid_names_of_the_given_context_and_writes_no_file(
+def test_completion_prints_only_valid_names_from_the_cluster_chosen_by_the_context_flag(
     authority, files, manager, second_manager, run
 ):
     used, named = manager, second_manager

@@ -38,7 +38,7 @@ def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
     assert find_memory_directories()[0] == on_disk
 
 
-def test_secrets_directory_without_mount_isolation_must_be_on_tmpfs():
+def test_unisolated_service_is_refused_a_secrets_directory_outside_tmpfs():
     path = Path(f"/var/tmp/sr-{os.getpid()}")
     with pytest.raises(MountRefused, match="not a tmpfs"):
         ServiceMount.create_unisolated(path, "web")
@@ -75,7 +75,7 @@ def test_only_abandoned_clusters_of_this_user_are_removed(place, tmp_path, monke
 
 
 @pytest.mark.needs_root
-def test_cleanup_unmounts_bind_mount_without_deleting_its_files(place, tmp_path):
+def test_removing_an_abandoned_cluster_does_not_delete_files_bind_mounted_into_it(place, tmp_path):
     abandoned = make_cluster(place, "with space")
     (tmp_path / "precious").touch()
     subprocess.run(["mount", "--bind", tmp_path, abandoned / "var"], check=True)

@@ -78,7 +78,7 @@ def rate_directories(place: Path, provider: Path | None = None) -> dict[str, Str
 
 
 @pytest.mark.needs_root
-def test_private_directories_on_a_disk_are_secure(place: Path) -> None:
+def test_private_data_and_run_directories_on_a_disk_are_rated_secure(place: Path) -> None:
     assert rate_directories(place)["data directory"] is Strength.SECURE
     assert rate_directories(place)["run directory"] is Strength.SECURE
     assert rate_directories(place)["disk flush"] in {Strength.SECURE, Strength.WEAK}
@@ -97,7 +97,7 @@ def test_data_file_owned_by_another_user_is_insecure(place: Path) -> None:
 
 
 @pytest.mark.needs_root
-def test_symlinked_data_directory_is_rated_by_link_owner_and_target_mode(place: Path) -> None:
+def test_doctor_checks_the_link_owner_and_target_permissions_of_a_symlinked_data_dir(place: Path):
     (place / "data").rename(place / "elsewhere")
     (place / "data").symlink_to(place / "elsewhere")
     assert rate_directories(place)["data directory"] is Strength.SECURE

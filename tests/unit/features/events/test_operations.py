@@ -39,7 +39,7 @@ def events(lab: ControlLab) -> Events:
 
 
 @pytest.mark.threat("T-50")
-async def test_secret_events_have_caller_and_cause_but_no_value(
+async def test_secret_events_contain_the_caller_and_operation_but_not_the_secret_value(
     lab: ControlLab, events: Events
 ) -> None:
     since = get_current_revision(lab)
@@ -139,7 +139,9 @@ async def test_deployer_sees_only_events_of_objects_within_the_deployers_label_s
 
 
 @pytest.mark.threat("T-50")
-async def test_deployer_without_labels_sees_no_node_events(lab: ControlLab, events: Events) -> None:
+async def test_deployer_sees_no_node_events_even_without_a_label_restriction(
+    lab: ControlLab, events: Events
+):
     since = get_current_revision(lab)
     await lab.join("n1")
     await lab.create_secret("db")
@@ -184,7 +186,7 @@ async def test_events_are_emitted_when_a_node_joins_changes_state_is_drained_or_
     assert {event["name"] for event in found} == {"n1"}
 
 
-async def test_event_filter_combines_fields_and_refuses_unknown_values(
+async def test_event_filter_selects_events_that_match_its_type_action_and_name(
     lab: ControlLab, events: Events
 ) -> None:
     since = get_current_revision(lab)
@@ -201,7 +203,7 @@ async def test_event_filter_combines_fields_and_refuses_unknown_values(
 
 
 @pytest.mark.threat("T-50")
-async def test_request_for_compacted_events_fails_and_names_the_oldest_revision(
+async def test_error_for_events_lost_to_compaction_gives_the_oldest_available_revision(
     lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
     since = get_current_revision(lab)
@@ -248,7 +250,7 @@ async def test_malformed_since_revision_is_refused(events: Events, since: str) -
         await read_events(events, since)
 
 
-async def test_events_since_a_future_revision_or_one_of_another_store_history_are_refused(
+async def test_event_stream_cannot_start_at_a_revision_outside_the_current_store_history(
     lab: ControlLab, events: Events
 ) -> None:
     counter, unique, number = get_current_revision(lab).split(".")

@@ -29,7 +29,7 @@ def parse_lines(response: ApiResponse) -> list[dict[str, Any]]:
     return [json.loads(line) for line in response.content.splitlines()]
 
 
-async def test_events_are_streamed_as_json_lines_that_end_with_the_revision(lab: ApiLab) -> None:
+async def test_events_are_streamed_as_json_lines_followed_by_a_revision_to_resume_from(lab: ApiLab):
     await lab.request("POST", "/v1/secrets?name=db", b"value-canary")
     response = await lab.request("GET", "/v1/events?type=secret")
     assert response.status == 200

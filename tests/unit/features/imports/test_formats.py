@@ -139,7 +139,7 @@ def test_folder_import_refuses_outside_symlinks_and_named_pipes(tmp_path: Path) 
         read_entries(str(tmp_path / "given"), None)
 
 
-def test_dash_reads_stdin_and_an_unreadable_path_is_not_echoed(
+def test_import_reads_stdin_for_a_dash_and_omits_an_unreadable_path_from_its_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1")))
@@ -280,7 +280,7 @@ def test_invalid_dotenv_line_is_refused_if_a_selected_value_depends_on_it(
     assert reason in read_refusal(tmp_path, text, None, "A")
 
 
-def test_invalid_fields_and_files_are_ignored_if_not_selected(tmp_path: Path) -> None:
+def test_invalid_fields_and_files_are_ignored_unless_selected_for_import(tmp_path: Path) -> None:
     vault = '{"data": {"data": {"token": "first", "hosts": ["a"]}, "metadata": {}}}'
     assert read_values(tmp_path, vault, None, "token") == {"token": b"first"}
     manifest = "kind: Secret\ndata: {a: MQ==, b: '!', c: 1, c: 2}"

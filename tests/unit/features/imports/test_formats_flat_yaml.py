@@ -20,7 +20,7 @@ def test_random_strings_are_read_exactly_from_flat_yaml_and_json(tmp_path, dump,
     assert read_values(tmp_path, dump(values), "yaml") == {k: v.encode() for k, v in values.items()}
 
 
-def test_anchors_tags_and_plain_numbers_are_resolved(tmp_path):
+def test_yaml_import_resolves_anchors_and_tags_and_reads_numbers_as_text(tmp_path):
     text = "---\na: &x s3\nb: *x\nc: !unsafe '{{'\nd: null\n---\ne: 1234567890123456789\nf: true\n"
     expected = [b"s3", b"s3", b"{{", b"", b"1234567890123456789", b"true"]
     assert list(read_values(tmp_path, text, "yaml").values()) == expected
@@ -47,13 +47,13 @@ def count_doubtful(text, form):
     return sum(map(is_doubtful, read_content(SecretBytes(text.encode()), form)))
 
 
-def test_random_passwords_rarely_get_a_placeholder_warning():
+def test_import_rarely_mistakes_a_random_password_for_a_placeholder():
     draw = random.Random(0)
     signs = string.ascii_letters + string.digits + string.punctuation
     passwords = {f"k{n}": "".join(draw.choices(signs, k=24)) for n in range(10_000)}
     assert count_doubtful(json.dumps(passwords), "yaml") < 10
 
 
-def test_ordinary_dotenv_lines_get_no_placeholder_warning():
+def test_import_does_not_mistake_ordinary_dotenv_values_for_placeholders():
     text = 'A=*x\nB=!x\nC=nullable\nD=x # note\nE: "&x"\nF=${A}\nG="#!/bin/sh\necho $(id -u)"\n'
     assert count_doubtful(text, "env") == 0

@@ -106,8 +106,8 @@ def test_an_interrupted_import_is_completed_by_running_it_again(
 def test_import_replaces_existing_secrets_only_with_the_rotate_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """An import creates new secrets before it rotates existing ones. If the manager refuses the
-    import's labels, no existing secret has changed yet.
+    """With `--rotate`, an import creates its new secrets first, so that no existing secret has been
+    replaced yet if the manager refuses their labels.
     """
     stored = OldManager(manager, db_password="a" * 26)
     done = run("secret", "import", "-", stdin=ENV)
@@ -180,7 +180,7 @@ def test_invalid_import_file_is_refused_before_any_request(
 
 
 def stub_batch_import(manager: Canned, *created: Any) -> None:
-    """Make `manager` support batch imports, and respond to them with `created`."""
+    """Make the fake manager accept batch imports; `created` holds the responses that it sends."""
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     manager.on(f"POST {PROBE}", (200, {"same": [], "request_ids": {}}))
     manager.on("POST /v1/imports/secrets", *created)
@@ -192,7 +192,7 @@ def confirm_batch(request: ReceivedRequest) -> tuple[int, Any]:
     }
 
 
-def test_importing_1000_values_sends_32_write_requests_and_computes_no_scrypt_hash(
+def test_import_of_1000_values_is_sent_in_32_batches_without_slow_scrypt_hashing(
     run, manager, context, monkeypatch
 ):
     stub_batch_import(manager, confirm_batch)
@@ -241,7 +241,7 @@ def test_batch_with_unknown_outcome_is_not_resent_as_smaller_requests(run, manag
         ({"team": "blue"}, ("--label=team=red",), {"team": "red"}, True),
     ],
 )
-def test_import_does_not_rotate_a_secret_that_has_different_labels(
+def test_import_does_not_rotate_a_secret_whose_labels_suggest_another_team_owns_it(
     run, manager, context, exported, flags, present, is_rotated
 ) -> None:
     stored = OldManager(manager, db_password="")
@@ -275,7 +275,7 @@ def test_import_does_not_rotate_a_secret_that_has_different_labels(
         ("""{"data": {"A": "'c4n4ry'"}}""", "'c4n4ry'"),
     ],
 )
-def test_likely_placeholder_is_stored_with_a_warning_that_does_not_quote_it(
+def test_value_that_looks_like_a_placeholder_is_imported_with_a_warning(
     run, manager, context, content, value
 ):
     OldManager(manager)

@@ -37,7 +37,7 @@ def test_passwords_are_found_in_urls_connection_strings_and_commands(text, found
     assert [text[span.start : span.end] for span in find_embedded(text)] == found
 
 
-def test_password_equal_to_a_user_name_is_matched_only_in_password_positions():
+def test_search_for_a_password_does_not_match_an_identical_user_or_host_name():
     text = "USER=shop\nDB_PASSWORD: 'shop'\nurl=db://shop:shop@shop/\nmysql -ushop -pshop shopping"
     marked = text
     for start, end in Needle("shop", is_word=True).find(text):
@@ -105,7 +105,7 @@ def test_image_repository_is_recognised_under_different_registries(domain, path,
     assert repository_of(f"{'.'.join(domain)}/{path}") == repository
 
 
-def test_looks_secret_accepts_likely_secrets_and_rejects_ordinary_settings():
+def test_secret_detection_distinguishes_likely_secrets_from_ordinary_settings():
     yes = [
         "SALT=changeme",
         "NEO4J_AUTH=neo4j/words",

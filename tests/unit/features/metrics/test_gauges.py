@@ -75,7 +75,9 @@ class MeasuredManager:
     async def write_receipt(
         self, node: str, *, acked: float | None = None, by: str = MANAGER, service: str = "v"
     ) -> None:
-        """Record a delivery, or its acknowledgement."""
+        """Store a record that a secret was sent to `node`, with `acked` as its acknowledgement
+        time.
+        """
         ids = SecretId("s"), VersionNumber(1), node, ServiceId(service)
         await self.control.write(
             ReceiptRecord(
@@ -323,14 +325,14 @@ async def test_node_label_is_the_random_id_instead_of_the_name(
     assert 'node="canary-7f3a-node"' in await scrape_metrics()
 
 
-def test_state_gauge_is_1_for_the_current_state_and_0_for_all_others() -> None:
+def test_manager_state_gauge_is_1_for_the_current_state_and_0_for_all_others() -> None:
     state, ready = state_gauges(State.LOCKED, ready=False)
     assert set(state.values) == {member.value for member in State}
     assert {name for name, value in state.values.items() if value} == {"locked"}
     assert ready == Gauge("strongroom_ready", ready.help, {"": 0.0})
 
 
-def test_refusals_are_counted_by_listener_and_reason() -> None:
+def test_refused_connections_are_counted_by_listener_and_reason() -> None:
     metrics = Metrics()
     refused = metrics.refusing("join", Refused)
     refused(Refused.RATE)

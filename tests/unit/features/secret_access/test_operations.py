@@ -112,7 +112,9 @@ async def test_access_report_includes_indirect_access_through_a_service_using_th
 
 
 @pytest.mark.usefixtures("teams")
-async def test_access_report_lists_suspended_rights_as_awaiting_approval(lab: ControlLab) -> None:
+async def test_access_report_lists_rights_suspended_by_a_restore_as_awaiting_approval(
+    lab: ControlLab,
+):
     await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None))))
     waiting = [name for name, what in list_access(lab, "waits_for") if what == "admission"]
     assert waiting == ["grouped", "owner", "user", "devs", "ops"]

@@ -61,7 +61,7 @@ def test_service_logs_escapes_control_characters(
     assert run("service", "logs", "web").out == "web@w\\x1b1 | a\\x1b[2Jb\\rc\n"
 
 
-def test_service_logs_merges_the_lines_from_each_nodes_manager(
+def test_service_logs_merges_lines_from_nodes_connected_to_different_managers(
     run: Run, manager: Canned, second_manager: Canned, context: Context
 ) -> None:
     closed = f"127.0.0.1:{find_free_ports(1)[0]}"
@@ -88,7 +88,7 @@ def test_service_logs_names_a_node_that_does_not_respond(
     assert done.err == "strongroom: no output from w9: the node does not answer\n"
 
 
-def test_following_logs_resumes_at_the_cursor_and_warns_once_of_an_unresponsive_node(
+def test_following_logs_requests_only_new_lines_and_warns_once_of_an_unresponsive_node(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command, "POLL_S", 0.0)

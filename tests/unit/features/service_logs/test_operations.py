@@ -99,8 +99,8 @@ async def test_log_read_is_audited_before_any_node_responds(stage: LoggingServic
 async def test_following_logs_is_audited_once_per_caller_and_interval(
     stage: LoggingService,
 ) -> None:
-    """A caller could forge a cursor to pose as continuing an audited read, so each caller's first
-    read is always audited.
+    """Polls that continue a log read with a cursor are audited only once per interval. Because a
+    cursor can be forged, a caller's first read is audited even if it has one.
     """
     after = {stage.ids["n1"]: 1.0}
     for _ in range(3):
@@ -146,7 +146,7 @@ async def test_logs_are_fetched_only_from_nodes_that_run_the_service(stage: Logg
     assert {node_id for node_id, *_ in stage.nodes.requests} == set(stage.ids.values())
 
 
-async def test_nodes_beyond_the_limit_per_request_are_reported_as_not_asked(
+async def test_log_response_lists_nodes_that_were_skipped_because_there_were_too_many(
     lab: ControlLab,
 ) -> None:
     stage = LoggingService(lab)
@@ -166,7 +166,9 @@ async def test_invalid_timestamp_from_a_node_is_dropped(stage: LoggingService) -
 
 
 @pytest.mark.parametrize("tail", [-1, LOG_LINES + 1])
-async def test_a_number_of_lines_out_of_range_is_refused(stage: LoggingService, tail: int) -> None:
+async def test_log_request_with_a_tail_length_out_of_range_is_refused(
+    stage: LoggingService, tail: int
+):
     with pytest.raises(InvalidRequest):
         await read_logs(stage, tail=tail)
 

@@ -25,7 +25,7 @@ def test_advice_lists_line_missing_from_edited_unit(tmp_path):
     assert list(list_advice(edited, tmp_path)) == [differs]
 
 
-def test_advice_suggests_making_read_write_paths_optional(tmp_path):
+def test_setup_advises_marking_each_systemd_readwritepaths_entry_as_optional(tmp_path):
     write_drop_in(tmp_path, 'ReadWritePaths=/mnt/backups -/srv "/mnt/a b"')
     (advice,) = list_advice({}, tmp_path)
     line = re.search("write (.*), then", advice)[1]
@@ -34,7 +34,7 @@ def test_advice_suggests_making_read_write_paths_optional(tmp_path):
     assert not list(list_advice({}, tmp_path))
 
 
-def test_advice_to_add_a_restart_delay_covers_only_agent_exec_units_that_lack_one(tmp_path):
+def test_setup_advises_a_restart_delay_only_for_units_that_run_agent_exec_without_one(tmp_path):
     unit = re.search(
         r"```ini\n(.*?)```", read_section(PAGES, "install#a-services-unit"), re.DOTALL
     )[1]

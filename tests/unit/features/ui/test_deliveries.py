@@ -177,7 +177,7 @@ def test_secret_page_shows_its_services_rotation_schedule_signers_and_how_to_rot
     assert "strongroom secret rotate db --generate" in text
 
 
-def test_timeline_shows_the_period_whose_history_a_restore_lost_as_unknown(
+def test_version_timeline_marks_a_period_lost_in_a_restore_as_unknown(
     page: Browser, manager: Canned
 ):
     periods = [{"since": format_hour(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
@@ -206,7 +206,7 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
-def test_node_page_for_an_old_manager_says_eviction_rotates_secrets_with_a_schedule(
+def test_node_page_still_explains_rotation_on_eviction_if_the_manager_is_an_old_release(
     page: Browser, manager: Canned
 ) -> None:
     old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}

@@ -151,7 +151,7 @@ def test_last_diagram_stays_while_no_manager_is_available(
     assert "via m1" not in text
 
 
-def test_diagram_shows_managers_even_before_any_manager_has_responded(
+def test_diagram_shows_configured_manager_addresses_when_no_manager_is_available(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
@@ -187,7 +187,7 @@ def test_hostile_text_is_escaped_in_diagram(page: Browser, manager: Canned) -> N
 @pytest.mark.parametrize(
     ("incomplete", "label"), [(False, "Not given"), (True, "No delivery recorded")]
 )
-def test_undelivered_secrets_are_shown_only_if_manager_reports_them(
+def test_diagram_lists_secrets_never_sent_to_a_node_only_if_the_manager_supplies_them(
     page, manager, incomplete, label
 ) -> None:
     assert "What was not given is not known" in page.get("/picture?not_given=1").text

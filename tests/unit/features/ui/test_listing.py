@@ -38,7 +38,7 @@ def test_search_is_sent_to_manager_and_preserved_in_sort_and_page_links(
     assert page.get("/secrets?sort=size").status == 400
 
 
-def test_search_covers_all_result_pages_from_a_manager_of_an_older_release(
+def test_ui_searches_all_list_pages_itself_if_the_manager_is_too_old_to_search(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def serve_pages(request: ReceivedRequest) -> Reply:

@@ -100,7 +100,9 @@ def test_page_does_not_request_data_again_after_permission_was_denied(
         ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
     ],
 )
-def test_task_state_is_derived_from_node_report_with_older_manager(reported, expected) -> None:
+def test_ui_derives_a_task_state_from_the_node_report_if_an_old_manager_omits_it(
+    reported, expected
+):
     assert describe_state({**TASK, **reported}) == expected
 
 

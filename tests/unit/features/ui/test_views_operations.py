@@ -85,7 +85,9 @@ def test_rollout_page_suggests_commands_that_fit_its_state(
     assert text.index("disk full") < text.index("/nodes/n1")
 
 
-def test_waiting_rollout_shows_reason_and_no_full_progress_bar(page: Browser, manager: Canned):
+def test_page_of_a_waiting_rollout_says_why_it_waits_and_does_not_look_finished(
+    page: Browser, manager: Canned
+):
     def get(**fields: object) -> str:
         shown = {**ROLLOUT, "what": "service", "state": "running", "reason": "", **fields}
         manager.on("GET /v1/rollouts/r", (200, shown))

@@ -16,7 +16,9 @@ WITHOUT_ROOT = Capabilities(Means.SHARED, why_no_delivery="", why_no_isolation="
 
 @pytest.mark.parametrize("engine", ["etcd", "sqlite"])
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-def test_no_step_promises_isolation_without_root(scenario, engine) -> None:
+def test_no_lab_step_claims_that_services_are_isolated_when_run_as_a_non_root_user(
+    scenario, engine
+):
     steps = [*scenario.steps, *(step.sequel for step in scenario.steps if step.sequel)]
     lab = Lab(None, WITHOUT_ROOT, None, None, None)
     texts = [step.choose_text(WITHOUT_ROOT, Storage(engine)) for step in steps]
@@ -25,14 +27,16 @@ def test_no_step_promises_isolation_without_root(scenario, engine) -> None:
     assert [text for text in texts if find_isolation_claims(text)] == []
 
 
-def test_tour_promises_isolation_with_root() -> None:
+def test_lab_tour_says_that_services_are_sandboxed_when_run_as_the_root_user() -> None:
     texts = [step.choose_text(WITH_ROOT, Storage()) for step in TOUR.steps]
     assert find_isolation_claims(" ".join(texts)) == ["sandbox"]
 
 
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
-def test_no_exercise_promises_isolation(task) -> None:
-    """An exercise shows the same text with and without root, and isolation needs root."""
+def test_no_exercise_text_claims_that_services_are_isolated(task) -> None:
+    """Services are isolated from each other only if the lab runs as root, but an exercise shows the
+    same text to every user.
+    """
     texts = [task.text, task.lesson, *load_debrief(task.name).sections.values()]
     texts += [text for step in task.steps for text in (step.text, *step.hints)]
     assert [text for text in texts if find_isolation_claims(text)] == []

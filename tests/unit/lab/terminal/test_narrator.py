@@ -47,7 +47,7 @@ def test_check_result_is_not_wrapped_if_output_is_not_a_terminal() -> None:
     assert out.getvalue() == f"  NOT SHOWN a check: {' '.join(WORDS)}\n"
 
 
-def test_condensed_step_shows_its_details_only_if_a_check_fails() -> None:
+def test_condensed_lab_output_shows_the_details_of_a_step_only_if_a_check_fails() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.condensed({"LAB": Path("/run/lab")}):

@@ -28,7 +28,7 @@ class Done(TypedDict):
 def change_thing(
     name: str, *, body: Change, label: Sequence[str] = (), keep: bool = True, n: int | None = None
 ) -> Done:
-    """Change a thing."""
+    """Declare a sample API operation with a path parameter, a body and query parameters."""
 
 
 def encode_as_json(body: Change) -> object:

@@ -63,7 +63,9 @@ def test_clock_check_grades_the_offset_of_a_managers_date_header(
 
 
 @pytest.mark.parametrize("headers", [{}, {"date": "yesterday"}])
-def test_clock_check_is_weak_without_a_valid_date_header(headers: dict[str, str]) -> None:
+def test_doctor_rates_a_manager_clock_as_weak_if_the_response_has_no_valid_date_header(
+    headers: dict[str, str],
+):
     assert clock_check("m2", headers, 0.0, 1.0).strength is Strength.WEAK
 
 
@@ -79,14 +81,14 @@ def test_expiry_check_grades_a_certificate_by_its_remaining_lifetime(
     assert check.strength is strength
 
 
-async def test_doctor_advises_ca_rotate_root_before_the_root_expires(
+async def test_doctor_advises_rotating_the_root_ca_before_it_expires(
     cluster: InitialisedCluster,
 ) -> None:
     cluster.clock.advance(ROOT_LIFE - timedelta(days=30))
     assert "`strongroom ca rotate root`" in (await run_checks(cluster))["root authority"].detail
 
 
-async def test_doctor_passes_new_authorities_and_reports_expired_operators(
+async def test_doctor_rates_new_cas_as_secure_and_reports_expired_operator_certificates(
     cluster: InitialisedCluster,
 ) -> None:
     checks = await run_checks(cluster)
@@ -122,7 +124,7 @@ async def test_doctor_reports_an_unreachable_manager_as_insecure(
     ("is_own", "advice"),
     [(True, "check the firewall"), (False, "`sudo strongroom setup --advertise NEW`")],
 )
-async def test_manager_that_cannot_reach_itself_gets_network_advice_not_unlock(
+async def test_doctor_gives_network_advice_if_a_manager_cannot_reach_its_own_address(
     cluster: InitialisedCluster, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
 ) -> None:
     def bind(_socket: socket.socket, _address: object) -> None:

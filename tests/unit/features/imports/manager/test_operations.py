@@ -109,7 +109,9 @@ async def test_batch_create_stores_nothing_if_one_secret_is_refused(lab, others,
     assert [secret.record.name for secret in lab.view.secrets.values()] == ["taken"]
 
 
-async def test_rotations_share_a_transaction_unless_their_rollouts_are_large(lab, monkeypatch):
+async def test_batch_of_secret_rotations_is_one_transaction_or_is_refused_as_too_large(
+    lab, monkeypatch
+):
     await create_secrets(lab, build_secret("db"), build_secret("web"))
     await lab.create_service("app", "db", "web")
     await lab.join("n1")
@@ -149,7 +151,7 @@ async def test_batch_that_removes_the_same_record_twice_is_refused(lab):
         imports._collect_for_one_transaction([removal, removal])
 
 
-async def test_value_mark_is_deleted_when_its_version_stops_being_primary(lab):
+async def test_keyed_hash_of_an_imported_value_is_deleted_when_another_version_becomes_primary(lab):
     await create_secrets(lab, build_secret("db"))
     await rotate_secrets(lab, "db")
     assert await is_same(lab, b"new") is True
@@ -162,7 +164,7 @@ async def test_value_mark_is_deleted_when_its_version_stops_being_primary(lab):
     ]
 
 
-async def test_compare_returns_an_unmarked_versions_request_id_only_to_its_author(lab):
+async def test_value_comparison_reveals_the_request_id_of_a_secret_only_to_its_creator(lab):
     context = lab.context(DEPLOYER)
     await lab.secrets.create(context, "db", RED, SecretBytes(b"hunter2"))
     marks = [("db", compute_mark("db", b"hunter2")), ("absent", compute_mark("absent", b"x"))]
@@ -199,7 +201,9 @@ async def test_audit_filter_by_secret_finds_its_value_comparisons(lab):
         assert len(found["entries"]) == count, name
 
 
-async def test_batch_imports_and_comparisons_are_refused_in_store_format_2(tmp_path, seed):
+async def test_batch_imports_and_value_comparisons_are_refused_until_the_store_is_upgraded(
+    tmp_path, seed
+):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -214,7 +218,7 @@ async def test_batch_imports_and_comparisons_are_refused_in_store_format_2(tmp_p
 
 
 @pytest.mark.threat("T-175")
-async def test_value_marks_appear_in_no_response_or_audit_entry(lab):
+async def test_keyed_hashes_of_imported_values_appear_in_no_response_or_audit_entry(lab):
     shown = [
         (await create_secrets(lab, build_secret("db"))).body,
         (
@@ -238,8 +242,12 @@ async def test_value_marks_appear_in_no_response_or_audit_entry(lab):
 
 @pytest.mark.threat("T-175")
 @pytest.mark.control("T-175", without="cluster/control/rules/secrets/value_marks.py::may_compare")
-async def test_only_the_importer_with_current_rights_can_compare_a_value(lab, monkeypatch):
-    """The key for marks is useless to another operator, and to an importer who has lost access."""
+async def test_only_a_still_authorised_importer_can_compare_a_value_with_the_imported_secret(
+    lab, monkeypatch
+):
+    """Values are compared by a keyed hash. Knowing the hash key must not let another operator, or
+    an importer who has lost access to the secret, confirm a guess.
+    """
     await create_secrets(lab, build_secret("db"))
     assert await is_same(lab, b"hunter2")
     assert not await is_same(lab, b"hunter2", by=ADMIN)
@@ -254,7 +262,9 @@ async def test_only_the_importer_with_current_rights_can_compare_a_value(lab, mo
 @pytest.mark.control(
     "T-176", without="cluster/control/rules/secrets/value_marks.py::MAX_MISMATCHES"
 )
-async def test_parallel_guesses_at_two_managers_share_one_limit(lab, stores, monkeypatch):
+async def test_limit_on_wrong_guesses_of_a_secret_value_is_shared_by_all_managers(
+    lab, stores, monkeypatch
+):
     await create_secrets(lab, build_secret("db"))
     second = ControlLab(stores, await stores.open("m2", "b2"))
     wrong = [b"guess %d" % number for number in range(2 * MAX_MISMATCHES)]
@@ -268,8 +278,10 @@ async def test_parallel_guesses_at_two_managers_share_one_limit(lab, stores, mon
 
 
 @pytest.mark.threat("T-176")
-async def test_each_matching_comparison_gets_its_own_transaction(lab):
-    """If matches shared a transaction, a right guess would overtake the queued wrong guesses."""
+async def test_each_correct_guess_of_a_secret_value_is_committed_in_its_own_transaction(lab):
+    """Only a few wrong guesses of a secret's value are allowed. If correct guesses could share a
+    transaction, one could overtake the queued wrong guesses and escape that limit.
+    """
     await create_secrets(lab, build_secret("db"))
     marks = [("db", compute_mark("db", b"hunter2"))]
     results = await asyncio.gather(

@@ -221,7 +221,7 @@ def test_invalid_input_shows_an_error_at_its_field_and_writes_nothing(
     ],
     ids=["lf", "crlf", "newline", "largest", "file"],
 )
-def test_form_reports_how_it_stored_line_endings_and_byte_order_marks(
+def test_new_secret_form_says_how_it_treated_line_endings_and_byte_order_marks(
     page: Browser, manager: Canned, fields: Fields, stored: bytes, text: str
 ) -> None:
     assert text in submit_form(page, "new-secret", {"name": "db", **fields})
@@ -313,7 +313,7 @@ def test_a_stale_form_does_not_replace_a_newer_value(
         ("service", build_service() | {"spec_number": 8}),
     ],
 )
-def test_removal_is_refused_if_the_object_changed_since_the_preview(
+def test_removal_is_refused_if_the_object_changed_after_the_form_was_opened(
     page, manager, monkeypatch, kind, changed
 ) -> None:
     name = changed["name"]
@@ -330,7 +330,7 @@ def test_removal_is_refused_if_the_object_changed_since_the_preview(
 
 @pytest.mark.threat("T-165")
 @pytest.mark.control("T-165", without="cluster/features/ui/forms/multipart.py::parse_parts")
-def test_remembered_form_submission_contains_no_secret_value(
+def test_ui_keeps_no_secret_value_in_its_record_of_a_submitted_form(
     page: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retained: list[str] = []
@@ -396,7 +396,9 @@ def report_lost_file(manager, name, service, node):
         "/nodes/n1",
     ],
 )
-def test_only_affected_pages_list_files_lost_in_a_restore(page, manager, path):
+def test_file_lost_in_a_restore_is_listed_only_on_pages_about_its_secret_service_or_node(
+    page, manager, path
+):
     manager.on(
         "GET /v1/services/web", (200, build_service() | {"tasks_desired": 2, "tasks_running": 2})
     )
@@ -409,7 +411,9 @@ def test_only_affected_pages_list_files_lost_in_a_restore(page, manager, path):
 
 
 @pytest.mark.parametrize(("kind", "name"), [("secret", "db"), ("service", "web")])
-def test_removal_result_lists_lost_versions_while_nodes_hold_them(page, manager, kind, name):
+def test_page_after_a_removal_lists_nodes_that_still_have_a_secret_lost_in_a_restore(
+    page, manager, kind, name
+):
     report_lost_file(manager, "db", "web", "n1")
     form = f"remove-{kind}?{kind}={name}"
     outcome = post_form(page, form, {**open_form(page, form), "confirm": name}).headers["location"]
@@ -418,7 +422,9 @@ def test_removal_result_lists_lost_versions_while_nodes_hold_them(page, manager,
     assert "db on n1" not in page.get(outcome).text
 
 
-def test_detach_result_does_not_claim_to_remove_a_retained_file(page, manager, files, context):
+def test_detaching_a_secret_does_not_report_its_file_as_removed_if_a_node_keeps_it(
+    page, manager, files, context
+):
     rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     form = "detach?service=web"
@@ -431,7 +437,9 @@ def test_detach_result_does_not_claim_to_remove_a_retained_file(page, manager, f
     assert "the new settings are on 1 of 1" in page.get(outcome).text
 
 
-def test_file_reported_after_a_restore_shows_its_delivery_time_as_unknown(page, manager):
+def test_delivery_time_is_shown_as_unknown_for_a_secret_a_node_reported_after_a_restore(
+    page, manager
+):
     receipt = {"secret": "db", "secret_id": "s1", "version": 2, "node": "n1", "node_id": "i1"}
     receipt |= {"service": "(reported after a restore)", "service_gone": True, "held": True}
     receipt |= {"node_state": "ready", "since": AT, "acked_at": AT, "dropped_at": None}
@@ -457,7 +465,7 @@ def test_secret_page_warns_if_delivery_records_may_be_incomplete(page, manager, 
     assert ("may have lost records" in page.get("/secrets/db").text) is incomplete
 
 
-def test_a_second_rollback_does_not_suggest_the_abandoned_version(page, manager) -> None:
+def test_rollback_form_does_not_suggest_a_version_newer_than_the_current_one(page, manager) -> None:
     assert "rollback db --to 1" in page.get("/edit/roll-back?secret=db").text
     rolled_back = build_secret(2)
     first, second = rolled_back["versions"]
@@ -476,7 +484,7 @@ def test_evict_form_prefixes_version_numbers_with_v(page, manager) -> None:
     assert ">v3, v4<" in page.get("/edit/evict?node=n1").text
 
 
-def test_service_page_distinguishes_retained_from_missing_files(
+def test_service_page_shows_a_file_lost_in_a_restore_as_retained_if_the_node_has_it(
     page: Browser, manager: Canned
 ) -> None:
     file = {"source": "db", "target": "pw", "version_desired": 1, "version_mounted": None}
@@ -501,7 +509,7 @@ def test_service_page_shows_the_agent_exec_command(page: Browser, manager: Canne
     assert "<code data-copy>strongroom-agent exec --service web -- PROGRAM</code>" in shown
 
 
-def test_detach_selects_by_file_name_even_if_a_secret_has_that_name(page, manager):
+def test_detach_form_does_not_confuse_a_file_name_with_the_name_of_another_secret(page, manager):
     swapped = build_service()
     old = swapped["spec"]["references"][0]
     swapped["spec"]["references"] = [old, {**old, "source": "next", "target": old["source"]}]

@@ -18,7 +18,9 @@ def read_undelivered(lab, secret=""):
     return read_topology(lab, not_given=True, secret=secret)["nodes"][0]["not_given"]
 
 
-async def test_undelivered_list_is_truncated_with_the_selected_secret_first(lab, monkeypatch):
+async def test_list_of_undelivered_secrets_is_truncated_but_starts_with_the_selected_secret(
+    lab, monkeypatch
+):
     await deliver(lab, await lab.deploy_service("a"))
     for name in "bcdefg":
         await lab.create_secret(name)

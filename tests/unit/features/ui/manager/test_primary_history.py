@@ -62,13 +62,13 @@ def test_history_never_shows_a_wrong_version_after_rotations_and_rollbacks(overl
             assert all(version in {real, None} for version, real in sampled), sequence
 
 
-def test_history_of_common_rollbacks_is_derived_without_rollout_records():
+def test_primary_version_history_of_simple_rollbacks_is_derived_from_the_secret_alone():
     sequences = [1, 2, 3], [1, 2, 1], [1, 2, 1, 3, 4], [1, 2, 1, 3, 1, 4, 1], [1, 2, 3, 2, 1]
     for sequence, overlap_s in product(sequences, (None, 13)):
         assert sample_history(build_secret(sequence, overlap_s)) == sequence
 
 
-def test_history_has_a_gap_where_a_second_rollback_overwrote_timestamps():
+def test_primary_version_history_has_a_gap_after_switching_back_and_forth_twice():
     assert sample_history(build_secret([1, 2, 1, 2])) == [1, None, None, 2]
 
 
@@ -91,7 +91,7 @@ def test_history_omits_a_version_that_was_never_primary():
     assert sample_history(replace(secret, versions=(*secret.versions, staged))) == [1, 2]
 
 
-async def test_history_shows_rollback_times_and_a_gap_after_a_restore(lab):
+async def test_primary_version_history_shows_rollback_times_and_a_gap_after_a_restore(lab):
     await lab.create_secret("db")
     expected = [{"since": iso_time(lab.clock.now_s()), "version": 1}]
     for turn, number in enumerate((2, 1, 2, 1)):
