@@ -35,7 +35,7 @@ def test_agent_refuses_a_setting_for_an_optional_feature_that_it_lacks(tmp_path,
         Agent(replace(plain, **{setting: value}), Clock(), Entropy(), features=Features())
 
 
-def test_activation_socket_is_refused_without_volume_plugin_feature(tmp_path):
+def test_agent_without_the_volume_plugin_refuses_a_plugin_socket_passed_by_systemd(tmp_path):
     plain = AgentConfig(tmp_path, tmp_path, engine_socket=tmp_path / "engine.sock")
     with socket.socket(socket.AF_UNIX) as passed, pytest.raises(InvalidRequest):
         Agent(plain, Clock(), Entropy(), plugin_socket=passed, features=Features())

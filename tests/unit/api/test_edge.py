@@ -40,10 +40,12 @@ async def test_client_that_saw_a_write_on_one_manager_also_sees_it_on_another(
         assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
-async def test_manager_catches_up_to_the_revision_in_another_managers_409_response(
+async def test_client_told_that_a_secret_name_is_taken_finds_that_secret_on_another_manager(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
-    """A caller who learns that a name is taken must find that secret on every manager."""
+    """A 409 response carries the store revision, so a client can ask any other manager to catch up
+    to that revision before it responds.
+    """
     other = ApiLab(stores, await stores.open("m2", "b2"))
     for number in range(5):
         name = f"secret-{number}"
@@ -60,7 +62,7 @@ async def test_unauthenticated_response_has_no_revision_header(lab: ApiLab) -> N
     assert "strongroom-revision" not in refused.headers
 
 
-async def test_manager_catches_up_to_a_revision_that_changed_no_record(
+async def test_request_succeeds_if_it_waits_for_a_store_revision_that_changed_no_record(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
     await stores.engine.campaign("some-duty", "m9", 5.0)
@@ -83,9 +85,12 @@ async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> N
 @pytest.mark.parametrize(
     ("counter", "status"), [(0, 200), (2, 503)], ids=["older life", "later life"]
 )
-async def test_revision_from_before_a_restore_is_accepted_but_not_from_an_unknown_later_restore(
+async def test_revision_header_is_refused_if_it_comes_from_a_restore_unknown_to_the_manager(
     lab: ApiLab, counter: int, status: int
 ) -> None:
+    """A client's revision header from before the store's latest restore is accepted, however high
+    its number.
+    """
     headers = {"strongroom-revision": f"{counter}.other.999999"}
     assert (await lab.request("GET", "/v1/secrets", headers=headers)).status == status
 
@@ -203,7 +208,7 @@ async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: 
 
 
 @pytest.mark.control("T-73", without="cluster/api/edge.py::LocalEdge")
-async def test_evicting_a_node_without_a_client_certificate_works_only_on_the_local_admin_api(
+async def test_caller_without_a_certificate_can_evict_a_node_only_through_the_local_admin_api(
     lab: ApiLab,
 ):
     await lab.join_node("n1")

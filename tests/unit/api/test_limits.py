@@ -179,7 +179,7 @@ async def test_caller_over_a_limit_is_logged_once_with_the_reason(
     assert events[0]["reason"] == reason
 
 
-async def test_concurrency_limit_logs_only_refused_callers_who_used_up_their_own_slots() -> None:
+async def test_caller_is_logged_for_exceeding_its_own_concurrency_limit_but_not_the_shared_limit():
     limited = LimitedApp(concurrency=4)
     limited.go_on.clear()
     with structlog.testing.capture_logs() as events:

@@ -119,7 +119,7 @@ async def test_full_listener_drops_the_oldest_handshake_of_the_busiest_address()
         assert loop.refused == 1
 
 
-async def test_full_listener_does_not_drop_a_handshake_to_make_room_for_an_equally_busy_address():
+async def test_full_listener_refuses_an_address_with_as_many_pending_handshakes_as_any_other():
     async with run_accept_loop(HandshakeLimits(per_address=2, together=2)) as (
         loop,
         port,

@@ -171,7 +171,7 @@ def test_request_header_cannot_override_the_callers_identity(
     assert response == "spiffe://lab.test/node/n1"
 
 
-def test_asgi_scope_without_a_caller_object_yields_no_caller() -> None:
+def test_request_is_anonymous_if_its_asgi_scope_has_no_valid_caller_object() -> None:
     assert caller_of({"type": "http"}) is None
     assert caller_of({"state": {"strongroom.caller": "spiffe://lab.test/operator/root"}}) is None
 

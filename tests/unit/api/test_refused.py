@@ -91,7 +91,9 @@ def test_number_of_logged_callers_per_minute_is_bounded(captured: CapturedLog) -
     assert len(captured.log._logged_at_s) == 1
 
 
-def test_log_interval_expires_separately_for_each_caller(captured: CapturedLog) -> None:
+def test_logging_of_throttled_callers_is_rate_limited_separately_for_each_caller(
+    captured: CapturedLog,
+):
     captured.note_refusal("ada")
     captured.clock.advance(LOG_INTERVAL_S / 2)
     captured.note_refusal("bob")

@@ -39,7 +39,7 @@ def test_response_validator_rejects_deviations_from_the_schema(
         validate_response("DELETE", "/v1/teams/a", status, content)
 
 
-async def test_optional_query_parameters_are_independent_of_earlier_requests(lab: ApiLab) -> None:
+async def test_query_parameters_of_one_request_do_not_leak_into_the_next(lab: ApiLab) -> None:
     queries = ["", "&label=a=1&label=b=2", "&keep=x", "", "&l%61bel=c=3", "&label=d=4&keep=x"]
     found = []
     for number, query in enumerate(queries):

@@ -24,7 +24,9 @@ async def request_value(
     return await send_request(lab.api, "POST", "/v1/issue", body, caller=caller)
 
 
-async def test_node_gets_no_secret_without_a_key_to_encrypt_it_to(lab: ApiLab) -> None:
+async def test_node_requesting_a_secret_gets_400_unless_it_sends_a_valid_encryption_key(
+    lab: ApiLab,
+):
     await lab.control.create_secret("db", VALUE)
     await lab.control.create_service("red", "db")
     caller = await lab.join_node("one")

@@ -61,7 +61,7 @@ def generated_sizes(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
         ("ada", "new", {"terms": {"keep": 99}}, 400),
     ],
 )
-async def test_refused_request_generates_no_value(
+async def test_refused_request_generates_no_secret_value(
     lab: ApiLab,
     generated_sizes: list[int],
     as_: str,
@@ -79,7 +79,7 @@ async def test_refused_request_generates_no_value(
     assert generated_sizes == []
 
 
-async def test_resent_request_gets_original_response_and_generates_no_value(
+async def test_resent_request_to_generate_a_secret_does_not_generate_a_second_value(
     lab: ApiLab, generated_sizes: list[int]
 ) -> None:
     body = {"generator": "password", "length": LONG}
@@ -109,7 +109,7 @@ async def test_resent_request_gets_original_response_and_generates_no_value(
         ("POST", "/v1/secrets/db/rotation", {"generator": "hex", "hook": "other"}),
     ],
 )
-async def test_bad_input_is_refused_and_not_echoed(
+async def test_invalid_generation_or_rotation_request_gets_400_that_does_not_echo_its_input(
     lab: ApiLab, method: str, path: str, body: dict[str, object]
 ) -> None:
     await lab.control.create_secret("db")

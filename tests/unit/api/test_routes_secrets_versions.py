@@ -36,7 +36,7 @@ async def test_overlap_expiry_and_retention_parameters_apply_to_secret_versions(
     assert (await lab.request("GET", "/v1/secrets/db")).body["keep"] == 3
 
 
-async def test_rollback_and_prune_work_without_returning_a_value(lab: ApiLab) -> None:
+async def test_rollback_and_prune_responses_contain_no_secret_value(lab: ApiLab) -> None:
     await create_secret(lab)
     responses = [
         await lab.request("POST", "/v1/secrets/db/versions", VALUE + b"2"),

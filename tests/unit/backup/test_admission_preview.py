@@ -51,7 +51,9 @@ async def test_node_admission_preview_omits_only_secret_versions_that_the_node_a
     assert read_preview(lab) == {}
 
 
-async def test_node_admission_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
+async def test_node_admission_preview_lists_a_secret_that_the_node_has_only_for_another_service(
+    lab,
+):
     node_id = await lab.deploy_service("card")
     await lab.create_service("removed", "card", uid=21_001, certificate=True)
     await lab.run_rounds(lab.duty())
@@ -61,9 +63,12 @@ async def test_node_admission_preview_lists_a_secret_for_each_service_that_lacks
     assert read_preview(lab, "certificate") == {"removed": True}
 
 
-async def test_admission_preview_uses_versions_from_agents_hello_message_if_it_sends_no_file_list(
+async def test_node_admission_preview_works_for_an_agent_that_sends_no_file_inventory(
     lab,
 ):
+    """If an agent sends no list of its files, the manager learns the node's secret versions from
+    the agent's `Hello` message.
+    """
     node_id = await lab.deploy_service("card", "same")
     await begin_incarnation(lab)
     link = FakeAgentConnection(None, NodeKeys.generate(node_id))

@@ -104,7 +104,9 @@ async def test_recovery_key_decrypts_backups_made_after_it_was_added(lab: Backup
     assert len(read_cover(await lab.create()).slots) == 1
 
 
-async def test_duplicate_excess_and_unknown_recovery_keys_are_refused(lab: BackupLab) -> None:
+async def test_adding_duplicate_or_too_many_recovery_keys_or_removing_an_unknown_one_fails(
+    lab: BackupLab,
+):
     key = await lab.add_recovery_key()
     with pytest.raises(AlreadyExists):
         await lab.recovery_keys.create(

@@ -95,7 +95,7 @@ async def test_incomplete_or_misordered_backup_chain_is_refused(lab: BackupLab) 
             OpenBackup.open(files[0], key, *files[1:])
 
 
-async def test_incremental_backup_refuses_a_base_from_another_store_history_or_future_revision(
+async def test_incremental_backup_is_refused_if_its_base_is_not_in_the_history_of_this_store(
     lab: BackupLab,
 ) -> None:
     base = read_base(await lab.create())

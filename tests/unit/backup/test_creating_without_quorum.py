@@ -50,8 +50,9 @@ async def test_backup_ls_and_restore_warn_of_a_backup_made_without_quorum(
 
 
 async def test_backup_made_without_quorum_can_be_the_base_of_an_incremental_backup(lab: BackupLab):
-    """A backup made without a quorum is labelled with the revision of its newest data record. It
-    can contain a later audit record, which the next incremental backup then repeats.
+    """A backup made without a quorum can contain an audit record that is newer than the backup's
+    stated revision. The next incremental backup repeats that record, and verification must accept
+    the duplicate.
     """
     await lab.add_secret("db")
     await lab.create()

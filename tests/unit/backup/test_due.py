@@ -42,7 +42,7 @@ CHANGES = {
 }
 
 
-async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
+async def test_status_asks_for_a_backup_after_a_key_change_until_a_new_backup_is_stored(
     lab: BackupLab,
 ) -> None:
     await due.record_first_keys(lab.founded.store)
@@ -100,8 +100,9 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
 async def test_restarted_backup_scheduler_detects_a_key_change_since_its_last_backup(
     lab: BackupLab,
 ):
-    """To detect a key change, a manager reads its own latest backup file. Another manager's backup
-    is no substitute, and a store in format 2 keeps no record of backups.
+    """A restarted manager compares the cluster's keys with those in its own latest backup file. It
+    cannot rely on the store's record of backups, which may describe another manager's backup and
+    does not exist in version 2 of the store format.
     """
     daily = build_schedule(lab)
     await build_scheduler(lab, daily).attempt(daily)

@@ -92,10 +92,12 @@ async def test_only_managers_can_fetch_audit_exports(lab: BackupLab) -> None:
         await lab.exports.read_for(ADA, export.name)
 
 
-async def test_backup_of_a_format_2_store_contains_no_audit_exports(
+async def test_backup_omits_exported_audit_logs_if_the_store_has_format_version_2(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A release that knows only format 2 would mistake an export for a damaged audit record."""
+    """Older releases, which know only version 2 of the store format, would mistake an exported
+    audit log in a backup for a damaged audit record.
+    """
     monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_2))
     directory = lab.directory / "format-2"
     directory.mkdir()

@@ -148,7 +148,7 @@ def test_lists_are_filtered_by_name_and_label(
 @pytest.mark.parametrize(
     "words", [("a=b",), ("--label-add", "a=b"), ("--add", "a=b")], ids=lambda words: words[0]
 )
-def test_secret_label_accepts_a_label_as_positional_argument_or_with_either_add_flag(
+def test_secret_label_command_accepts_a_new_label_as_an_argument_or_as_a_flag(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db"}))

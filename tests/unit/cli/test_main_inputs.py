@@ -132,7 +132,7 @@ def test_constraint_rm_and_label_rm_flags_remove_existing_entries_and_warn_of_ab
 
 
 @pytest.mark.parametrize("flag", ["--on-change-command", "--health-cmd"])
-def test_command_flag_with_spaces_is_refused_and_a_json_list_is_suggested(
+def test_service_create_refuses_a_command_string_with_spaces_and_suggests_a_json_list(
     run: Run, manager: Canned, context: Context, flag: str
 ) -> None:
     done = run("service", "create", "web", flag, "/usr/sbin/nginx -s reload")

@@ -101,9 +101,12 @@ def test_command_exits_5_if_no_manager_is_reachable(
 
 
 @pytest.mark.parametrize("has_several", [False, True])
-def test_connection_error_on_manager_host_suggests_new_address_only_with_several_managers(
+def test_connection_error_on_a_manager_host_suggests_unlocking_the_manager(
     files, authority, dead_endpoint, tmp_path, monkeypatch, has_several
 ):
+    """A connection error mentions that a manager may have a new address only if the client knows
+    several managers.
+    """
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(tmp_path),))
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
@@ -147,7 +150,7 @@ def test_terminal_shows_progress_while_waiting_for_a_manager(
         ("joining", "m1 on this machine is joining: see `strongroom status --admin-socket"),
     ],
 )
-def test_connection_error_gives_advice_for_the_local_managers_state(
+def test_connection_error_suggests_a_command_based_on_the_state_of_the_local_manager(
     admin: Canned,
     dead_endpoint: str,
     capsys: pytest.CaptureFixture[str],

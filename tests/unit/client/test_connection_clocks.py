@@ -74,7 +74,7 @@ def test_operator_can_connect_after_the_only_managers_clock_is_corrected(
     assert files.load_previous("lab") is None
 
 
-def test_command_exits_3_while_a_manager_with_a_wrong_clock_refuses_its_own_certificates(
+def test_command_exits_3_if_a_manager_with_a_wrong_clock_refuses_a_certificate_it_signed(
     run, files, authority, manager
 ):
     save_context_due_for_renewal(files, authority, manager)

@@ -62,7 +62,7 @@ def test_manager_that_last_responded_is_tried_first(run, two_managers, manager, 
     assert len(second_manager.requests) == 3
 
 
-def test_address_from_manager_flag_is_tried_first_once_per_connection(
+def test_each_new_connection_first_tries_the_manager_address_that_the_user_configured(
     run, two_managers, files, manager
 ):
     run("context", "use", "lab", "--manager", manager.endpoint)
@@ -73,7 +73,7 @@ def test_address_from_manager_flag_is_tried_first_once_per_connection(
         assert len(manager.requests) == count
 
 
-def test_working_forwarded_address_is_tried_before_the_advertised_address(
+def test_client_prefers_a_manager_address_that_worked_to_the_advertised_address(
     run, context, files, manager, hung_socket
 ):
     manager.managers = format_address(hung_socket)

@@ -24,7 +24,7 @@ def build_renewal_handler(authority, manager, role="admin"):
 
 
 @pytest.mark.parametrize(("role", "imports"), [("deployer", True), ("backup", False)])
-def test_certificate_renewal_warns_once_about_the_expiry_date_of_old_copies(
+def test_certificate_renewal_warns_once_that_copies_of_the_old_certificate_will_expire(
     run, authority, manager, expiry, role, imports
 ):
     manager.on("POST /v1/renew", build_renewal_handler(authority, manager, role))

@@ -41,7 +41,7 @@ def test_narrow_table_drops_the_least_important_column_and_says_so():
     assert " ".join(lines[10:]).startswith("No room for SIZE; see `--format table`")
 
 
-def test_narrow_table_moves_long_text_below_its_row_and_shared_values_to_the_end():
+def test_narrow_table_prints_columns_that_do_not_fit_as_notes_below_the_rows():
     rows = [(f"n{n}", "a value that all rows share", "") for n in range(4)]
     rows[1] = (*rows[1][:2], "run `strongroom node ls`")
     assert render_table(29, ("NAME", "ZONE", "NEXT"), rows) == [
@@ -76,7 +76,7 @@ def test_narrow_table_first_drops_a_file_name_column_that_only_repeats_secret_na
     ]
 
 
-def test_narrow_table_in_exact_mode_omits_no_name_or_time():
+def test_narrow_table_keeps_all_names_and_timestamps_if_exact_output_is_requested():
     names = [f"secret-{n}" for n in range(30)]
     rows = [(f"n{n}", names[n:], f"2026-01-02T03:04:0{n}.678Z") for n in range(9)]
     lines = render_table(24, ("NODE", "GETS", "SINCE"), rows, exact=True)

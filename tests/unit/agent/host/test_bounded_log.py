@@ -23,7 +23,7 @@ def count_events(lines):
     return Counter(line["event"] for line in lines)
 
 
-async def test_repeated_log_lines_beyond_limit_per_period_are_only_counted(monkeypatch):
+async def test_log_lines_over_the_rate_limit_are_suppressed_and_their_count_is_logged(monkeypatch):
     monkeypatch.setattr(bounded_log, "PERIOD_S", 0.01)
     log = BoundedLog(socket="red")
     for _ in range(2):

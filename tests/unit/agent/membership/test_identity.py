@@ -62,7 +62,7 @@ async def test_joining_the_same_cluster_again_changes_nothing(
     assert len(manager.joins) == 1
 
 
-async def test_retried_join_reuses_key_of_pending_request(
+async def test_retried_join_reuses_the_private_key_of_the_first_attempt(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     data.prepare()
@@ -107,7 +107,7 @@ async def test_join_is_refused_if_node_belongs_to_another_cluster(
         await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
 
 
-async def test_expired_certificate_renewal_keeps_node_id_and_changes_key(
+async def test_renewing_an_expired_certificate_keeps_the_node_id_and_replaces_the_private_key(
     manager: TlsPeer, data: DataDirectory
 ) -> None:
     data.prepare()

@@ -56,7 +56,7 @@ async def can_connect(data, given=()):
 
 
 @pytest.mark.parametrize("way", ["update", "repeated join", "last session", "loopback"])
-async def test_sessions_and_renewals_use_fallback_manager_address(
+async def test_agent_reaches_its_manager_at_a_fallback_address_if_the_advertised_one_fails(
     manager, data, entropy, settings_file, way
 ):
     assert not await can_connect(data)

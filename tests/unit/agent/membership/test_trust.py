@@ -69,7 +69,7 @@ async def test_running_agent_keeps_its_mounted_secrets_when_it_moves_to_another_
     assert [path.name for path in data.path.rglob("*request*")] == []
 
 
-async def test_trust_command_resets_a_store_revision_learned_from_a_stolen_cluster_copy(
+async def test_using_a_trust_token_resets_a_store_revision_that_an_attacker_inflated(
     tmp_path: Path,
 ):
     data = DataDirectory(tmp_path / "data")

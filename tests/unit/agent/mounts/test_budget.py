@@ -94,7 +94,9 @@ def test_template_rendering_stops_once_the_output_exceeds_the_mount_size(config:
     assert table.take_relieved() == []
 
 
-def test_invalid_template_is_permanent_failure_but_missing_value_is_not(table: MountTable) -> None:
+def test_invalid_template_is_a_permanent_failure_but_a_missing_secret_value_is_temporary(
+    table: MountTable,
+):
     outcome = apply(table, service("c", template()), service("d"), c11=b"{{")
     assert collect_errors(outcome).keys() == {"c", "d"}
     assert outcome.lasting == {"c"}

@@ -23,7 +23,7 @@ def erase(path):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_closing_the_eraser_empties_a_pending_file_only_if_its_fcntl_lease_was_released(
+def test_closing_the_eraser_empties_a_queued_file_unless_an_fcntl_lease_still_blocks_it(
     tmp_path, is_released
 ):
     (tmp_path / "db").write_bytes(b"value")

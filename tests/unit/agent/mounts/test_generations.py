@@ -96,7 +96,7 @@ def test_publishing_files_creates_a_numbered_directory_a_symlink_and_a_manifest(
     assert generations.is_complete() is complete
 
 
-def test_old_file_generation_is_deleted_one_minute_after_cleanup_first_sees_it(
+def test_periodic_cleanup_deletes_a_directory_of_replaced_files_a_minute_after_finding_it(
     generations, tmp_path
 ):
     publish(generations, build_file("db", b"old"), build_file("removed"))
@@ -224,7 +224,7 @@ def test_symlink_inside_a_generation_directory_is_never_followed(
 
 
 @pytest.mark.parametrize("kind", ["link", "file"])
-def test_clearing_a_mount_refuses_a_file_or_symlink_named_like_a_generation_directory(
+def test_clearing_a_mount_fails_if_a_link_poses_as_a_directory_of_secret_files(
     generations, tmp_path, tmp_path_factory, kind
 ):
     outside = tmp_path_factory.mktemp("outside")
@@ -342,7 +342,7 @@ UPDATES = {
 
 
 @pytest.mark.parametrize("update", UPDATES)
-def test_agent_killed_at_any_step_of_publishing_leaves_consistent_and_erasable_files(
+def test_agent_killed_while_publishing_leaves_either_all_old_files_or_all_new_files(
     generations, directory, tmp_path, monkeypatch, update
 ):
     old, new = {"a": b"1", "b": b"1"}, UPDATES[update]
@@ -390,13 +390,17 @@ def test_update_of_a_single_file_replaces_it_directly_without_a_temporary_symlin
     assert set(seen) == {(tmp_path / "db", b"new")}
 
 
-def test_published_file_is_readable_if_hard_link_fails(generations, tmp_path, monkeypatch):
+def test_secret_file_is_still_published_if_creating_a_hard_link_fails(
+    generations, tmp_path, monkeypatch
+):
     monkeypatch.setattr(os, "link", fail_with(errno.ENOSPC))
     publish(generations, build_file("db"))
     assert (tmp_path / "db").read_bytes() == b"value"
 
 
-def test_failed_rename_leaves_no_extra_hard_link(generations, tmp_path, monkeypatch):
+def test_failed_rename_leaves_no_temporary_hard_link_to_a_secret_file(
+    generations, tmp_path, monkeypatch
+):
     monkeypatch.setattr(os, "rename", fail_with(errno.EBUSY))
     (tmp_path / "..1").mkdir()
     (tmp_path / "..1/db").write_bytes(b"value")

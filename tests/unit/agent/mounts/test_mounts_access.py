@@ -66,7 +66,7 @@ def create_given_mount(path):
     return ServiceMount.given(path, "red")
 
 
-def test_volume_with_documented_options_uses_hard_links_for_all_files(path):
+def test_files_are_published_as_hard_links_in_a_volume_with_the_recommended_mount_options(path):
     create_given_mount(path).publish(build_files())
     assert list_hard_links(path) == set(MODES)
     assert list_openable(SERVICE, path) == set(MODES)
@@ -104,7 +104,7 @@ def test_hard_link_to_a_secret_file_does_not_bypass_directory_permissions(path, 
 
 
 @pytest.mark.parametrize("opening", [*OPENINGS, "group"])
-def test_starting_agent_protects_files_in_a_volume_whose_permissions_were_loosened(path, opening):
+def test_agent_startup_makes_files_private_again_if_volume_permissions_were_loosened(path, opening):
     create_given_mount(path).publish(build_files())
     OPENINGS.get(opening, lambda path: os.chown(path, -1, OUTSIDER))(path)
     assert list_openable(OUTSIDER, path) == {"public", "writable"}, "the control"
@@ -173,8 +173,8 @@ def test_old_and_new_owner_of_a_file_can_each_read_only_their_own_version(
 def test_restarted_agent_restricts_a_world_accessible_mount_once_acls_are_available(
     path, monkeypatch
 ):
-    """Without ACL support, a file with a custom owner needs a mount that every user can enter.
-    Agents up to 0.6.0 left such mounts too.
+    """Without ACL support, the agent lets every user enter a mount so that a file's custom owner
+    can reach that file. Agents up to version 0.6.0 did so even with ACL support.
     """
     with monkeypatch.context() as patched, capture_logs() as logs:
         patched.setattr(os, "setxattr", refuse_acls)
@@ -215,7 +215,11 @@ def test_file_owner_loses_access_to_mount_when_its_file_is_erased(path):
     assert list_openable(GUEST, path) == set()
 
 
-def test_acl_is_written_only_on_change_and_write_failure_grants_no_access(path, monkeypatch):
+def test_failed_acl_write_does_not_open_a_mount_to_other_users(path, monkeypatch):
+    """An update that changes no file's owner writes no ACL, so it succeeds even while ACL writes
+    fail.
+    """
+
     def fail(*_):
         raise OSError(errno.EIO, "failed")
 

@@ -46,7 +46,7 @@ def test_files_in_operator_provided_volume_have_the_agents_uid_and_the_volumes_g
     assert mount.proof.strength is Strength.SECURE
 
 
-def test_revoked_volume_is_empty_but_stays_mounted(root: Path) -> None:
+def test_operator_provided_volume_stays_mounted_when_its_secrets_are_removed(root: Path) -> None:
     """The agent did not mount the volume, so it removes only the files."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     mount = ServiceMount.given(path, "red")
@@ -169,7 +169,7 @@ SWAP_HEADER = "Filename Type Size Used Priority\n"
         ("", "/swapfile file 1 0 -2\n", "swapped out to /swapfile"),
     ],
 )
-def test_tmpfs_without_noswap_is_rated_weak_or_refused_if_swap_is_active(
+def test_swappable_tmpfs_is_refused_if_swap_is_on_and_otherwise_reported_as_weak_protection(
     root: Path, tmp_path: Path, options: str, swaps: str, expected: str
 ) -> None:
     given = f"{options}size=256k,nosuid,nodev,noexec,mode=2750"

@@ -69,7 +69,7 @@ def test_detaching_a_secret_erases_its_current_and_old_files_but_no_other_secret
     assert is_complete(node)
 
 
-def test_mount_is_incomplete_while_assigned_template_cannot_be_rendered(node, path):
+def test_mount_is_flagged_incomplete_while_one_of_its_templates_cannot_be_rendered(node, path):
     assert node.apply(red(API, template()))
     assert find_value(path, b"hunter") == set()
     assert node.read("api") == b"api key"
@@ -78,7 +78,7 @@ def test_mount_is_incomplete_while_assigned_template_cannot_be_rendered(node, pa
     assert is_complete(node)
 
 
-def test_old_copy_of_a_replaced_secret_stays_until_its_file_is_removed_from_the_service(node, path):
+def test_removing_a_file_from_a_service_also_erases_old_copies_that_hold_another_secret(node, path):
     assert node.apply(red(SWAPPED, API, template(SWAPPED)), s31=b"other") == ""
     assert find_value(path, b"hunter2") == {"..2/pw", "..2/app.json"}
     assert node.apply(red(API)) == ""
@@ -112,7 +112,7 @@ def test_new_lease_duration_applies_even_if_updating_the_services_files_fails(no
     assert node.read("api") == b"api key"
 
 
-def test_assignment_too_large_to_send_erases_only_secrets_known_to_be_detached(node, path):
+def test_agent_erases_only_detached_secrets_if_a_service_update_is_too_large_to_send(node, path):
     placeholder = red(uid=-1, fault="too large")
     assert node.apply(placeholder)
     assert node.read("pw") == b"hunter2"
@@ -140,7 +140,9 @@ def test_secret_file_can_be_removed_from_a_mount_with_no_free_inodes(node, path)
 
 @pytest.mark.parametrize("remaining", [(red(API),), ()], ids=["detached", "service removed"])
 @pytest.mark.threat("T-211")
-def test_file_under_kernel_lease_is_unlinked_at_once_and_emptied_later(node, path, remaining):
+def test_removed_file_is_unlinked_at_once_and_emptied_after_its_fcntl_lease_is_released(
+    node, path, remaining
+):
     with file_lease(path / "pw") as secret, file_lease(path / "api") as unrelated:
         node.table.apply(remaining, {}, KEYS)
         node.table.sweep(0.0)
@@ -194,7 +196,7 @@ def test_detaching_a_secret_removes_all_rendered_files_if_the_mount_has_no_manif
     assert removal.find_detached(None, {"api", "app.json", "pw"}, service) == {"app.json", "pw"}
 
 
-def test_certificate_is_present_only_if_it_was_assigned_and_has_all_its_files():
+def test_service_certificate_counts_as_mounted_only_if_enabled_and_all_its_files_exist():
     whole = set(CERTIFICATE_TARGETS)
     assert removal.select_present(red(certificate=True), whole).certificate
     assert not removal.select_present(red(certificate=True), whole - {"tls.key"}).certificate

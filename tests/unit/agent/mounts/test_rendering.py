@@ -41,8 +41,12 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield made
 
 
-def test_rotation_rerenders_template_from_text_stored_in_mount(node: Node) -> None:
-    """The manager sends only the new value and not the template, even after an agent restart."""
+def test_secret_rotation_rerenders_a_template_without_the_manager_resending_the_template(
+    node: Node,
+):
+    """The agent keeps a template's source text in the service's mount, so it can render the
+    template again even after a restart.
+    """
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
     assert node.apply(red(db(2), API, template(db(2), API)), s12=b"two") == ""
     assert node.read() == b'{"url": "two", "key": "key"}'
@@ -181,7 +185,7 @@ def test_lease_expiry_keeps_rendered_file_that_uses_other_secret(node: Node) -> 
     assert {entry.name for entry in directory.iterdir() if entry.name[0] != "."} == {"api", "b.txt"}
 
 
-def test_lease_expiry_in_a_nearly_full_mount_keeps_unexpired_files_and_can_be_undone(node: Node):
+def test_lease_expiry_erases_only_the_expired_file_even_if_the_mount_is_nearly_full(node: Node):
     large = [replace(API, target=f"large{n}", name=f"large{n}", secret_id=f"l{n}") for n in "12345"]
     values = {f"{file.secret_id}1": file.name.encode() * 70_000 for file in large}
     lapsing = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)

@@ -71,7 +71,7 @@ def read_permissions(stream):
         ("terminal", 0, (0, 0), 0),
     ],
 )
-def test_service_gets_access_to_a_pipe_only_if_its_direction_fits_the_standard_stream(
+def test_service_can_open_a_pipe_only_if_given_its_read_end_as_stdin_or_write_end_as_output(
     create, kind, number, owner, mode
 ):
     stream = create(kind, 0, *owner)
@@ -102,7 +102,9 @@ def test_service_gets_only_temporary_permissions_on_an_inherited_fifo_or_termina
 
 
 @pytest.mark.parametrize("first_to_end", [0, 1])
-def test_terminal_permissions_are_restored_whichever_service_exits_first(create, first_to_end):
+def test_permissions_of_a_shared_terminal_are_restored_whichever_service_exits_first(
+    create, first_to_end
+):
     terminal = create("terminal", 0o620)
     with replace_streams({1: terminal}), ExitStack() as red, ExitStack() as blue:
         red.enter_context(opened_by_name(RED))

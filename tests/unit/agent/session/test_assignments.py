@@ -34,7 +34,7 @@ def test_two_services_can_share_a_uid_on_operator_provided_volumes() -> None:
     assert plan([twin, RED], index_by_id(RED), share_uid=True).actions == (Mount(twin),)
 
 
-def test_uid_of_mounted_service_stays_reserved_when_its_update_is_refused() -> None:
+def test_new_service_cannot_take_the_uid_of_a_mounted_service_whose_update_was_refused() -> None:
     broken = msgspec.structs.replace(RED, uid=-1)
     thief = msgspec.structs.replace(BLUE, uid=RED.uid)
     made = plan([broken, thief], index_by_id(RED), share_uid=False)

@@ -22,7 +22,7 @@ def test_file_may_be_named_tls_key_only_if_its_service_has_no_certificate():
     assert not assignments.find_fault(service(file("db", 1), certificate=True))
 
 
-def test_assignment_marked_faulty_by_manager_is_refused_with_its_reason():
+def test_assignment_that_carries_an_error_from_the_manager_is_refused_with_that_error():
     assert assignments.find_fault(service(fault="damaged")) == "damaged"
 
 

@@ -40,7 +40,9 @@ def test_detaching_secret_removes_its_rendered_files_but_no_other_config(newer, 
 
 @pytest.mark.parametrize("before", [False, True])
 @pytest.mark.parametrize("after", [False, True])
-def test_certificate_remains_only_if_old_and_new_assignment_have_it(before, after):
+def test_certificate_files_are_kept_only_if_enabled_both_before_and_after_a_service_update(
+    before, after
+):
     pair = service(certificate=before), service(certificate=after)
     expected = set(wire.CERTIFICATE_TARGETS) if before and after else set()
     assert list_targets(select_remaining(*pair)) == expected
@@ -50,9 +52,7 @@ def test_certificate_remains_only_if_old_and_new_assignment_have_it(before, afte
 @pytest.mark.parametrize(
     ("newer", "loses"), [(file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
 )
-def test_replacing_or_renaming_a_secret_counts_as_removing_a_file_but_rotating_does_not(
-    newer, loses
-):
+def test_replacing_or_renaming_a_secret_removes_its_file_but_rotating_it_does_not(newer, loses):
     assert loses_files(service(DB, API), service(newer, API)) == loses
 
 
@@ -68,9 +68,11 @@ def test_replacing_or_renaming_a_secret_counts_as_removing_a_file_but_rotating_d
         (59, add_lease(SWAPPED, None), 59),
     ],
 )
-def test_mounted_file_gets_the_new_lease_or_the_shorter_one_if_its_secret_was_replaced(
-    before_s, newer, after_s
-):
+def test_changed_lease_duration_applies_to_a_file_that_is_already_mounted(before_s, newer, after_s):
+    """If a different secret is about to replace a mounted file, that file gets the shorter of the
+    old and new lease durations.
+    """
+
     def mounted(lease_s):
         inserts = (add_lease(template(1).template[0], lease_s),)
         return service(add_lease(DB, lease_s), replace(template(1), template=inserts))
@@ -80,12 +82,12 @@ def test_mounted_file_gets_the_new_lease_or_the_shorter_one_if_its_secret_was_re
     )
 
 
-def test_unchanged_template_reference_is_reused_not_copied():
+def test_unchanged_secret_reference_of_a_template_is_not_duplicated_in_memory():
     earlier = service(template(1), DB)
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
 
 
-def test_search_for_files_of_other_secrets_includes_templates_that_use_those_secrets():
+def test_rendered_template_counts_as_a_file_of_the_secret_that_it_contains():
     earlier = service(DB, API, template(1), CONFIG)
     assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
     assert find_other_secrets(earlier, {"db"}) == {"api"}

@@ -27,7 +27,9 @@ KEPT = replace(MOUNTED, spec_number=wire.FORMER_TASK, files=(), fault="moved", k
     ],
     ids=["same", "damage", "inserted secret gone", "restore", "new policy", "account removed"],
 )
-def test_node_keeps_only_permitted_files_after_task_moves_away(changed, files):
+def test_node_keeps_only_files_that_the_manager_still_allows_after_a_task_moves_away(
+    changed, files
+):
     state = AssignmentState(None, [MOUNTED])
     for number, delta in enumerate(({"id": KEPT}, {"id": changed}, {})):
         revision = wire.RevisionPair(1, "first", number)

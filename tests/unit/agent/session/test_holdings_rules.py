@@ -47,18 +47,18 @@ def test_lease_expiry_discards_only_the_secret_values_of_the_expired_file():
     assert [key.secret_id for key in state.held()] == ["api", "long"]
 
 
-def test_shortest_lease_is_computed_only_from_files_that_are_wiped_at_lease_expiry():
+def test_shortest_lease_duration_ignores_files_that_are_kept_after_lease_expiry():
     files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
     assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
 
 
-def test_remounted_file_is_not_listed_as_expired_after_restart():
+def test_restarted_agent_does_not_report_an_expired_lease_for_a_file_that_was_mounted_again():
     state = AssignmentState(None, [service(replace(LEASED, version=2))])
     state.adopt_lapsed({"id": (LEASED,)})
     assert state.lapsed() == {}
 
 
-def test_node_reports_a_received_but_unmounted_version_until_its_state_is_cleared():
+def test_node_reports_having_a_secret_version_that_it_received_but_has_not_mounted():
     state = AssignmentState(None, [])
     stage(state, db=10)
     assert state.held() == (version_key(DB),)
@@ -96,7 +96,7 @@ def test_node_reports_the_old_secret_version_until_the_new_one_is_mounted(
     assert [held.version for held in state.inventory()] == [1]
 
 
-def test_new_service_marked_faulty_by_manager_is_suspended():
+def test_new_service_is_suspended_if_the_manager_reports_an_error_in_its_assignment():
     state = AssignmentState(None, [])
     accept(state, service(fault="damaged"))
     assert list_suspended(state) == {"id": "damaged"}
@@ -105,7 +105,7 @@ def test_new_service_marked_faulty_by_manager_is_suspended():
 @pytest.mark.parametrize(
     ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
 )
-def test_failed_service_stays_suspended_until_it_is_really_changed_or_removed(between, lasts):
+def test_failed_service_stays_suspended_until_its_assignment_changes_or_is_removed(between, lasts):
     state = AssignmentState(None, [service(DB)])
     fail(state, "id")
     assert state.lacks([service(API)], lambda _: True)
@@ -121,7 +121,7 @@ def test_failed_removal_of_a_service_is_retried():
     assert state.may_heal("id")
 
 
-def test_resent_secret_over_the_memory_limit_suspends_no_service_if_already_mounted():
+def test_receiving_a_mounted_secret_again_suspends_no_service_even_if_memory_is_short():
     state = AssignmentState(None, [service(DB)], staged_bytes=10)
     stage(state, db=11)
     assert list_suspended(state) == {}
@@ -138,7 +138,7 @@ def test_secrets_dropped_for_lack_of_memory_are_refetched_only_if_they_fit_a_mou
     assert (list_suspended(state) == {}) == fits
 
 
-def test_secrets_dropped_after_a_service_failed_are_refetched_if_memory_is_unlimited():
+def test_agent_without_a_memory_limit_resumes_a_failed_service_after_its_spec_changes():
     state = AssignmentState(None, [])
     accept(state, service(DB))
     stage(state, db=10)
@@ -150,7 +150,7 @@ def test_secrets_dropped_after_a_service_failed_are_refetched_if_memory_is_unlim
     assert not list_suspended(state)
 
 
-def test_services_over_memory_limit_are_resumed_in_turn_except_faulty_ones():
+def test_services_suspended_for_lack_of_memory_take_turns_at_being_retried():
     state = AssignmentState(None, [], staged_bytes=10)
     turns = []
     for _ in range(4):
@@ -167,7 +167,7 @@ def test_services_over_memory_limit_are_resumed_in_turn_except_faulty_ones():
     assert not state.may_heal("broken")
 
 
-def test_unreadable_version_counts_as_missing_until_it_is_resent():
+def test_unreadable_secret_version_counts_as_missing_until_the_manager_resends_it():
     state = AssignmentState(None, [service(DB)])
     state.unreadable = frozenset({version_key(DB)})
     assert state.held() == ()
@@ -175,21 +175,23 @@ def test_unreadable_version_counts_as_missing_until_it_is_resent():
     assert state.held() == (version_key(DB),)
 
 
-def test_wiping_file_of_one_service_keeps_versions_of_other_service():
+def test_node_still_reports_its_other_secret_versions_after_one_file_is_wiped():
     state = AssignmentState(None, [service(DB, API), build_service("other")])
     state.note_mounted([service(API)])
     assert [key.secret_id for key in state.held()] == ["api", "other"]
 
 
 @pytest.mark.parametrize(("target", "lease_s"), [("db", 30.0), ("other", float("inf"))])
-def test_failed_update_keeps_lease_of_replaced_file_but_not_of_detached_file(target, lease_s):
+def test_lease_of_an_old_file_applies_after_a_failed_update_unless_the_file_was_detached(
+    target, lease_s
+):
     state = AssignmentState(None, [service(LEASED)])
     accept(state, service(file("other", 1, target)))
     fail(state, "id")
     assert state.shortest_lease_s() == lease_s
 
 
-def test_assignment_is_used_as_sent_if_it_asks_to_keep_no_mounted_secrets():
+def test_agent_adds_no_mounted_files_to_an_assignment_unless_told_to_keep_them():
     sent = {"id": service(fault="too large", withheld=(API,))}
     assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
 
@@ -207,7 +209,7 @@ def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
 
 
 @pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
-def test_dropped_secret_of_failed_service_counts_as_missing_only_if_another_service_uses_it(others):
+def test_agent_refetches_a_secret_of_a_failed_service_only_if_another_service_needs_it(others):
     state = AssignmentState(None, [])
     stage(state, db=10)
     accept(state, service(DB))

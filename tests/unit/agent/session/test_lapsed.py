@@ -35,7 +35,7 @@ def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_version_with_expired_lease_is_reported_but_not_requested_again(
+def test_agent_reports_a_secret_version_whose_lease_expired_but_does_not_request_it_again(
     tmp_path: Path, restarts: bool
 ) -> None:
     state = AssignmentState(None, [service(LEASED)])
@@ -57,7 +57,7 @@ def test_version_with_expired_lease_is_reported_but_not_requested_again(
     assert state.lapsed() == {}
 
 
-def test_failed_save_of_expired_file_list_is_retried(tmp_path: Path) -> None:
+def test_saving_the_list_of_files_with_expired_leases_is_retried_after_a_failure(tmp_path: Path):
     saved, files = LapsedList(tmp_path / "missing" / "list"), {"id": (LEASED,)}
     saved.save(files)
     (tmp_path / "missing").mkdir()

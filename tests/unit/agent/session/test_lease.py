@@ -60,7 +60,7 @@ def test_grant_for_older_request_does_not_extend_lease() -> None:
     assert not lease.covers(NODE, 160.0)
 
 
-def test_duplicate_grant_or_grant_on_other_connection_is_ignored() -> None:
+def test_lease_grant_is_ignored_if_repeated_or_received_on_the_wrong_connection() -> None:
     lease = Lease(None)
     number = lease.ask(LINK, 100.0)
     assert lease.grant(OTHER, number, 60.0) is None
@@ -70,7 +70,7 @@ def test_duplicate_grant_or_grant_on_other_connection_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("lease_s", [0.0, -5.0, math.nan])
-def test_lease_granted_with_zero_negative_or_nan_duration_is_valid_for_no_file(lease_s: float):
+def test_lease_granted_with_zero_negative_or_nan_duration_counts_as_expired(lease_s: float):
     lease = Lease(None)
     lease.grant(LINK, lease.ask(LINK, 100.0), lease_s)
     assert not lease.covers(NODE, 100.0)

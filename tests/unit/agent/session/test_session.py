@@ -109,7 +109,7 @@ def test_duplicate_incremental_update_is_ignored(driver: SessionDriver) -> None:
 
 
 @pytest.mark.threat("T-26")
-def test_snapshot_with_older_revision_closes_new_connection() -> None:
+def test_agent_disconnects_if_a_snapshot_is_older_than_a_revision_that_it_has_seen() -> None:
     session = open_session(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
     assert list_types(todo) == [effects.Close, effects.Reconnect]
@@ -131,7 +131,7 @@ def test_snapshot_of_restored_store_is_accepted_despite_lower_revision() -> None
     assert effects.Apply in list_types(todo)
 
 
-def test_missing_values_cause_one_resync_and_then_reconnect() -> None:
+def test_agent_requests_missing_secret_values_once_and_reconnects_if_they_stay_missing() -> None:
     session = open_session(new_session())
     snapshot = wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),))
     (resync,) = session.on_message(1, snapshot, 0.0)
@@ -216,7 +216,7 @@ def test_unrequested_lease_grant_is_ignored() -> None:
     assert not session.may_serve(file, 1.0)
 
 
-def test_files_without_lease_stay_when_managers_grant_no_leases(driver: SessionDriver) -> None:
+def test_files_that_need_no_lease_stay_mounted_when_managers_grant_no_leases(driver: SessionDriver):
     for manager in driver.managers:
         manager.grants_leases = False
     driver.run_without_faults(300)
@@ -312,7 +312,7 @@ def test_session_stays_open_if_the_manager_refuses_a_certificate_renewal() -> No
     assert session.is_synced
 
 
-def test_permanent_refusal_is_reported_but_transient_refusal_is_not() -> None:
+def test_agent_reports_a_refused_session_only_if_the_refusal_is_permanent() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     todo = session.on_message(1, wire.Refusal("invalid_request", "upgrade the agent"), 0.0)
@@ -369,7 +369,7 @@ def test_service_certificate_response_is_accepted_only_after_the_welcome_message
     assert list_types(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_agent_stays_with_a_manager_without_lease_support_until_synced_with_another() -> None:
+def test_agent_leaves_a_manager_that_lacks_lease_support_only_after_syncing_with_another() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(capabilities=()), 0.0)
@@ -389,7 +389,7 @@ def test_agent_stays_with_a_manager_without_lease_support_until_synced_with_anot
     assert session.synced_connection == 2
 
 
-def test_closing_extra_connections_keeps_current_connection() -> None:
+def test_agent_keeps_its_synced_connection_when_its_other_manager_connections_close() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     open_session(open_session(session, link=2), link=3)

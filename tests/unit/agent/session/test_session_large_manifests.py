@@ -115,7 +115,7 @@ def build_session_with_failed_red() -> Session:
     return session
 
 
-def test_permanently_failed_service_drops_values_and_ignores_unrelated_changes() -> None:
+def test_permanently_failed_service_is_not_retried_when_another_service_changes() -> None:
     session = build_session_with_failed_red()
     assert session.on_tick(RETRY_FAILED_S) == []
     session.on_message(1, seal_values(("b", 2)), 0.0)
@@ -134,7 +134,7 @@ def test_failed_service_is_retried_when_its_assignment_changes() -> None:
     assert collect_faults(find_apply(session.on_message(1, delta, 0.0))) == {}
 
 
-def test_a_failed_service_requests_its_values_when_space_is_freed() -> None:
+def test_agent_requests_the_secrets_of_a_failed_service_again_when_space_is_freed() -> None:
     session = build_session_with_failed_red()
     assert list_sent(session.on_space_freed([RED], 0.0), wire.Resync) == [
         wire.Resync(BLUE_HELD.mounted)
@@ -181,7 +181,7 @@ def test_secrets_over_the_memory_limit_are_dropped_and_refetched_in_batches() ->
     assert not list_sent(session.on_tick(now_s + RETRY_FAILED_S), wire.Resync)
 
 
-def test_files_of_refused_service_are_still_wiped_at_lease_expiry() -> None:
+def test_lease_expiry_wipes_files_even_if_the_latest_update_of_their_service_was_refused() -> None:
     held = build_service_assignment("red", ("a", 1), wipe=True)
     session = open_session(Session(FACTS, revision(1), (held,), Grant(0.0, 10.0), lambda: 0.5))
     placeholder = replace(held, uid=-1, files=(), fault="too large")

@@ -48,7 +48,7 @@ def test_request_id_is_logged_at_each_attempt_until_its_change_is_applied() -> N
     assert list_request_ids(session.on_node_change(RETRY_FAILED_S)) == [()]
 
 
-def test_request_id_is_logged_when_file_waiting_for_lease_is_delivered() -> None:
+def test_request_id_is_still_logged_if_file_delivery_had_to_wait_for_a_lease() -> None:
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     snapshot = wire.Snapshot(

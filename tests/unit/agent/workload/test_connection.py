@@ -43,7 +43,7 @@ def keep_alive():
 
 @pytest.mark.threat("T-173")
 @pytest.mark.control("T-173", without="agent/workload/connection.py::_expects_another_request")
-async def test_closing_after_each_response_keeps_a_forked_client_from_reading_the_wrong_secret(
+async def test_agent_closes_used_connections_so_that_a_forked_client_cannot_get_the_wrong_secret(
     sockets, monkeypatch
 ):
     command = [PYTHON, "-IS", "-c", FORKING, sockets.server.socket_path("red")]

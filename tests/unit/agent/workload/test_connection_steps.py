@@ -118,7 +118,9 @@ async def test_timeout_runs_from_the_start_of_each_request(connect):
     assert pair.connection.is_finished
 
 
-async def test_large_response_counts_as_buffered_until_fully_sent(connect):
+async def test_large_response_is_included_in_the_buffered_byte_count_until_it_is_fully_sent(
+    connect,
+):
     pair = connect(value=bytes(1 << 23))
     received = len(pair.step(build_request()))
     size = pair.connection.response_bytes
@@ -132,7 +134,7 @@ async def test_large_response_counts_as_buffered_until_fully_sent(connect):
     assert pair.connection.awaited_events == select.EPOLLIN
 
 
-async def test_unread_input_does_not_reset_the_connection(connect):
+async def test_client_gets_eof_and_not_a_reset_if_the_agent_closes_with_input_unread(connect):
     pair = connect()
     assert pair.step(build_request() + b"x" * 6_000, may_keep=False).endswith(VALUE)
     pair.connection.close()

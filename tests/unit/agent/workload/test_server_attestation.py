@@ -246,7 +246,7 @@ def test_running_peer_is_attested_and_exited_peer_is_refused() -> None:
                 pass
 
 
-def test_client_gets_too_many_requests_error_if_agent_has_no_descriptor_to_identify_it() -> None:
+def test_client_gets_too_many_requests_error_if_the_agent_is_out_of_file_descriptors() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ours, theirs:

@@ -140,7 +140,7 @@ async def test_clients_beyond_connection_limits_wait_and_are_served(sockets):
 
 
 @pytest.mark.control("T-174", without="agent/workload/server.py::MAX_PERSISTENT")
-async def test_idle_connections_block_new_clients_only_without_keep_alive_limit(
+async def test_limit_on_keep_alive_connections_stops_idle_clients_from_blocking_new_ones(
     sockets, monkeypatch
 ):
     async def is_served_after_idle_clients(service):

@@ -61,7 +61,7 @@ def test_backup_create_in_a_directory_names_the_file_after_the_time(
     assert path.name.endswith("Z.backup")
 
 
-def test_incremental_backup_request_has_the_revision_and_digest_of_an_intact_base(
+def test_incremental_backup_request_identifies_its_base_backup_by_revision_and_digest(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -231,9 +231,12 @@ def test_creating_an_incremental_backup_warns_if_an_earlier_backup_is_missing(
 
 
 @pytest.mark.needs_root
-def test_incremental_backup_inherits_owner_of_scheduled_base_or_warns_if_saved_elsewhere(
+def test_incremental_backup_warns_if_saved_outside_the_directory_of_its_scheduled_base(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
+    """The backup scheduler may delete a base backup unless the incremental backup is in the same
+    directory. An incremental backup saved there gets the same file owner as its base.
+    """
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
     base = shutil.copy(WHOLE, tmp_path / "strongroom-m1-2025-01-01T00-00-00Z.backup")
     shutil.chown(base, 20_001)

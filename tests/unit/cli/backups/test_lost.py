@@ -8,7 +8,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 
-def test_discarding_versions_lost_in_a_restore_warns_of_secrets_that_revert_to_old_values(
+def test_discarding_versions_missing_from_a_backup_warns_that_secrets_revert_to_old_values(
     run: Run, manager: Canned, context: Context
 ) -> None:
     rows = [
@@ -22,7 +22,7 @@ def test_discarding_versions_lost_in_a_restore_warns_of_secrets_that_revert_to_o
     assert "go back to the store's value of db;" in done.err
 
 
-def test_version_missing_from_backup_and_all_nodes_is_flagged_and_discarded_without_warning(
+def test_discarding_a_lost_secret_version_gives_no_warning_if_no_node_still_has_it(
     run, manager, context
 ):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": MUST_ROTATE, "held": []}
@@ -53,7 +53,7 @@ def test_backup_lost_command_lists_secrets_that_nodes_would_get_if_readmitted(
     assert json.loads(run("backup", "lost", "--new", "--format", "json").out) == new
 
 
-def test_new_flag_of_backup_lost_command_advises_an_upgrade_if_the_manager_is_too_old(
+def test_backup_lost_command_advises_an_upgrade_if_the_manager_is_too_old_for_a_flag(
     run, manager, context
 ):
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))

@@ -86,7 +86,7 @@ def test_recover_quorum_with_yes_skips_the_prompt(
 
 
 @pytest.mark.parametrize("flags", [(), ("--await-admission",)])
-def test_recover_quorum_recommends_the_await_admission_flag_but_does_not_imply_it(
+def test_recover_quorum_recommends_the_await_admission_flag_but_leaves_it_off_by_default(
     run, admin, words, flags, monkeypatch
 ):
     monkeypatch.setattr(io, "TextIOWrapper", _Terminal)

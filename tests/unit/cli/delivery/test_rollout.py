@@ -85,7 +85,7 @@ def test_secret_rotate_says_if_its_rollout_is_blocked_by_a_node_that_keeps_an_ol
     assert "node ls" not in done.err
 
 
-def test_partial_rollout_response_is_merged_with_the_previous_response(
+def test_secret_rotate_merges_incremental_rollout_updates_into_a_complete_progress_report(
     run: Run, manager: Canned, context: Context
 ) -> None:
     whole = build_rollout("running", "done", "pending", "released", step=2)
@@ -146,7 +146,7 @@ def test_partial_rollout_response_is_merged_with_the_previous_response(
         ),
     ],
 )
-def test_incomplete_rollout_fails_with_its_cause_and_the_next_step(
+def test_secret_rotate_prints_the_cause_and_what_to_do_if_its_rollout_does_not_complete(
     run: Run, manager: Canned, context: Context, end: dict[str, object], code: int, message: str
 ) -> None:
     stub_rotation(manager, end)

@@ -278,7 +278,7 @@ def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, adm
 
 
 @pytest.mark.parametrize("disk", ["sealed", "open"])
-def test_status_prints_a_caveat_only_when_it_says_that_a_stolen_disk_is_unreadable(
+def test_status_warns_that_a_stolen_disk_is_safe_only_if_it_never_held_an_unlock_key(
     run: Run, admin: Canned, disk: str
 ) -> None:
     how = {"by": "tpm", "stolen_disk": disk, "stolen_machine": "open", "root": "open"}
@@ -297,7 +297,7 @@ def test_status_of_restored_cluster_shows_store_ids_from_before_and_after_the_re
     assert {"incarnation  2.b", "before it    1.a"} <= set(shown)
 
 
-def test_operator_renew_on_admin_socket_updates_the_expired_context(
+def test_operator_renew_on_the_admin_socket_replaces_an_expired_client_certificate(
     run: Run, admin: Canned, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
     def renew(request: ReceivedRequest) -> tuple[int, Any]:

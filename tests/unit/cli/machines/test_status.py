@@ -145,7 +145,7 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
     assert run("status", "--format", "table").out == piped  # still on the terminal
 
 
-async def test_status_states_what_it_assumes_when_it_calls_a_stolen_disk_unreadable(
+async def test_status_says_that_disk_protection_assumes_no_unlock_key_was_ever_written_to_disk(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     assert '"sealed" assumes that no unlock key was ever written' in show_status(

@@ -138,6 +138,8 @@ def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     assert done.code == 0
 
 
-def test_operator_rm_lists_leftover_tokens_that_an_older_manager_reports(run, manager, context):
+def test_operator_rm_lists_tokens_left_by_the_removed_operator_even_on_an_older_manager(
+    run, manager, context
+):
     manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
     assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err

@@ -54,7 +54,7 @@ def test_verifying_an_unlock_key_reports_its_validity_without_sending_it(
     assert "it was removed, and still opens m1" in refused.err
 
 
-def test_removing_an_unlock_key_lists_managers_that_it_can_still_unlock(run: Run, manager: Canned):
+def test_removing_an_unlock_key_lists_managers_that_still_accept_the_key(run: Run, manager: Canned):
     manager.on("DELETE /v1/unlock-keys/bob", (200, {"name": "bob"}))
     manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [], "waiting": ["m3"]}))
     done = run("key", "unlock", "rm", "bob")

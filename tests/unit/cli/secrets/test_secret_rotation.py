@@ -125,7 +125,7 @@ def test_create_refuses_invalid_generator_flags_before_any_request(
     assert manager.requests == []
 
 
-def test_rotate_waits_until_the_new_version_is_in_place(
+def test_secret_rotate_waits_until_the_generated_version_becomes_primary(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(
@@ -196,7 +196,7 @@ def test_secret_rotate_sends_its_overlap_and_on_failure_flags(
 @pytest.mark.parametrize(
     ("urgent", "state", "code"), [(True, "failing", 4), (True, "pinned", 0), (False, "failing", 0)]
 )
-def test_rotate_warns_of_a_version_that_must_still_be_revoked(
+def test_secret_rotate_warns_if_an_old_version_has_not_been_revoked_yet(
     run: Run, manager: Canned, context: Context, urgent: bool, state: str, code: int
 ) -> None:
     owed = [{"version": 1, "state": state, "reason": "why"}]
@@ -207,9 +207,12 @@ def test_rotate_warns_of_a_version_that_must_still_be_revoked(
     assert "version 1 must still be revoked: why" in done.err
 
 
-def test_secret_rotate_reports_unverified_logins_old_sessions_and_extra_valid_passwords(
+def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
     run: Run, manager: Canned, context: Context
 ) -> None:
+    """A rotation hook can report that it could not test a login, that sessions opened with the old
+    password remain, or that the account accepts other passwords.
+    """
     unchecked = {"checked": False, "reason": "no TLS"}
     rotation = build_status(hook="db", login=unchecked, started_at="2027-01-02")
     revoked = [
@@ -279,9 +282,12 @@ def test_secret_update_of_schedule_and_retention_sends_both_changes(
     assert [request.method for request in manager.requests] == ["POST", "PATCH", "PUT"]
 
 
-def test_secret_update_resends_a_refused_overlap_period_after_setting_the_rotation_schedule(
+def test_secret_update_can_lengthen_the_overlap_and_the_rotation_interval_together(
     run: Run, manager: Canned, context: Context
 ) -> None:
+    """A manager refuses an overlap period that is too long for the current rotation interval, so
+    `secret update` sends the overlap again after it has set the new interval.
+    """
     refused = (409, {"code": "conflict", "message": "an overlap must be shorter"})
     manager.on("PATCH /v1/secrets/db", refused, (200, {"name": "db"}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
@@ -325,7 +331,7 @@ def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
     return 200, {"managers": rows}
 
 
-def test_rotation_hook_can_be_tested_on_a_sole_manager_without_its_advertised_address(
+def test_hook_test_command_works_if_the_only_manager_advertises_an_unreachable_address(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{find_free_ports(1)[0]}"))
@@ -417,7 +423,7 @@ def test_secret_rotate_counts_updated_nodes_and_lists_those_without_the_new_vers
     assert message in done.out + done.err
 
 
-def test_rotate_lists_versions_that_were_revoked_while_it_was_queued(
+def test_secret_rotate_lists_versions_that_were_revoked_while_its_rotation_was_queued(
     run: Run, manager: Canned, context: Context
 ) -> None:
     revoked = [{"version": n, "at": f"2027-01-0{2 * n + 1}", "checked": True} for n in range(3)]

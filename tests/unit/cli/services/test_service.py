@@ -317,7 +317,7 @@ def test_account_flag_sets_the_account_and_account_rm_clears_it(
     assert sent[0]["spec"]["account"] == ""
 
 
-def test_service_rm_warns_that_secret_versions_missing_from_a_restored_store_stay_on_nodes(
+def test_service_rm_warns_that_nodes_keep_secret_versions_that_a_restored_store_lacks(
     run: Run, manager: Canned, context: Context
 ) -> None:
     lost = [
@@ -372,7 +372,7 @@ def test_service_update_on_a_terminal_lists_all_changes_and_the_undo_command(
     assert max(map(len, detached)) <= 80
 
 
-def test_retried_service_update_lists_changes_against_the_newer_spec(
+def test_service_update_retried_after_a_conflict_prints_a_diff_against_the_latest_spec(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_service(manager)
@@ -383,7 +383,7 @@ def test_retried_service_update_lists_changes_against_the_newer_spec(
     assert "changed setting: uid 5 -> 9\n" in run("service", "update", "web", "--uid", "9").err
 
 
-def test_update_dry_run_works_with_an_older_manager_without_preview(
+def test_service_update_dry_run_works_if_an_older_manager_lacks_the_preview_endpoint(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_service(manager)

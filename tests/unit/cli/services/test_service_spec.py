@@ -95,7 +95,7 @@ def list_set_fields(value: object, prefix: str) -> Iterator[str]:
 
 
 @pytest.mark.usefixtures("service")
-async def test_example_flags_set_every_field_of_the_service_request_and_record(
+async def test_every_field_of_a_service_spec_can_be_set_by_a_command_line_flag(
     lab: ApiLab, manager: Canned
 ) -> None:
     body = validated_type(ServiceDraft)

@@ -74,7 +74,7 @@ async def test_certificate_forged_with_the_old_ca_key_is_trusted_unless_that_ca_
     assert rotation.shake_hands(rotation.held["node"], impostor).kind is Kind.MANAGER
 
 
-async def test_manager_can_repeat_its_join_after_a_ca_rotation(rotation: Rotation):
+async def test_manager_can_retry_its_join_request_after_a_ca_rotation(rotation: Rotation):
     lab, key = rotation.lab, new_key()
     token, request = await lab.create_token(TokenRole.MANAGER), make_csr(key)
     addresses = ManagerAddresses("127.0.0.2:7443", "127.0.0.2:7444", "127.0.0.2:7445")

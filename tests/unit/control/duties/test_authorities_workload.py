@@ -85,8 +85,8 @@ class WorkloadRotation:
                 assert is_trusted(certificate.anchors, other.chain[0])
 
     async def finish_step(self) -> None:
-        """Assert that the current CA rotation step is waiting only for its final delay, and advance
-        the clock past that delay.
+        """Complete the current step of a CA rotation by advancing the clock past the pause between
+        steps. Fail if the step waits for anything else.
         """
         assert await self.duty.round() == pytest.approx(STEP_PAUSE_S)
         self.lab.clock.advance(STEP_PAUSE_S)
@@ -252,7 +252,7 @@ async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
     assert len((await issuing).anchors) == 2
 
 
-async def test_ca_rotation_step_has_no_deadline_while_a_node_awaits_readmission_after_a_restore(
+async def test_ca_rotation_waits_indefinitely_for_a_node_not_yet_readmitted_after_a_restore(
     rotation: WorkloadRotation,
 ) -> None:
     lab = rotation.lab
@@ -300,7 +300,7 @@ async def test_only_an_admin_sets_certificate_lifetime_and_only_within_bounds(
 
 
 @pytest.mark.control("T-213", without="cluster/protocol/lifetimes.py::check_lifetimes")
-async def test_without_the_lifetime_check_a_certificate_can_last_a_year(
+async def test_one_year_certificate_lifetime_is_accepted_only_if_lifetime_validation_is_disabled(
     rotation: WorkloadRotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(InvalidRequest):
@@ -334,7 +334,7 @@ async def test_ca_rotation_waits_for_certificates_signed_before_the_lifetime_was
     assert rotation.step() == "sign"
 
 
-async def test_certificate_renewals_before_a_lifetime_change_do_not_count_toward_the_rate_limit(
+async def test_changing_the_certificate_lifetime_resets_the_rate_limit_for_renewals(
     rotation: WorkloadRotation,
 ) -> None:
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)

@@ -35,7 +35,7 @@ def test_reconnecting_resets_the_timeout_after_which_a_node_counts_as_down() -> 
     assert judge_node(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.UNKNOWN
 
 
-def test_newly_elected_leader_initially_treats_a_node_recorded_as_down_as_unknown() -> None:
+def test_new_leader_gives_a_down_node_a_grace_period_to_reconnect() -> None:
     states = NodeStates(1_000.0)
     down = build_status(NodeState.DOWN)
     assert judge_node(states, down, 1_000.0) is NodeState.UNKNOWN
@@ -43,20 +43,20 @@ def test_newly_elected_leader_initially_treats_a_node_recorded_as_down_as_unknow
     assert judge_node(states, down, 1_000.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_long_serving_leader_treats_a_node_recorded_as_down_as_down_at_once() -> None:
+def test_leader_elected_long_ago_gives_a_down_node_no_grace_period_to_reconnect() -> None:
     assert (
         judge_node(NodeStates(0.0), build_status(NodeState.DOWN), DOWN_AFTER_S + 1)
         is NodeState.DOWN
     )
 
 
-def test_no_recheck_is_scheduled_while_all_nodes_are_ready() -> None:
+def test_no_recheck_of_node_states_is_scheduled_while_all_nodes_are_ready() -> None:
     states = NodeStates(0.0)
     judge_node(states, build_status(NodeState.READY), 5.0)
     assert states.next_look_s(5.0) is None
 
 
-def test_node_in_unknown_state_counts_as_down_as_soon_as_it_is_recorded_as_down() -> None:
+def test_node_goes_from_unknown_to_down_as_soon_as_the_store_records_it_as_down() -> None:
     states = NodeStates(0.0)
     judge_node(states, build_status(NodeState.READY, THERE), 100.0)
     assert judge_node(states, build_status(NodeState.DOWN, THERE), 115.0) is NodeState.DOWN

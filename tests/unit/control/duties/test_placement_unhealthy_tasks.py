@@ -148,7 +148,7 @@ async def test_always_unhealthy_task_moves_at_most_five_times_an_hour(lab: Contr
     )
 
 
-async def test_trimming_task_history_keeps_the_entry_that_makes_placement_avoid_a_node(
+async def test_task_still_avoids_a_node_where_it_was_unhealthy_after_its_history_is_trimmed(
     lab: ControlLab,
 ):
     duty = await deploy_web(lab, 3)
@@ -196,9 +196,12 @@ async def test_no_task_moves_while_all_replicas_are_unhealthy(lab: ControlLab) -
 
 
 @pytest.mark.parametrize("shows", [True, None])
-async def test_next_unhealthy_task_moves_after_replacement_is_healthy_or_times_out(
+async def test_unhealthy_tasks_are_moved_to_other_nodes_one_at_a_time(
     lab: ControlLab, shows: bool | None
 ) -> None:
+    """After an unhealthy task has moved, the next one waits until the moved task is healthy or a
+    timeout passes.
+    """
     duty = await deploy_web(lab, 5, replicas=3)
     first, second, well = sorted(lab.get_placed_nodes("web"))
     spare = {f"n{number}" for number in range(1, 6)} - {first, second, well}
@@ -221,7 +224,9 @@ async def test_next_unhealthy_task_moves_after_replacement_is_healthy_or_times_o
     assert lab.get_placed_nodes("web") == {well, *spare}
 
 
-async def test_stale_healthy_status_does_not_count_for_a_new_task(lab: ControlLab) -> None:
+async def test_health_report_from_before_a_task_was_placed_does_not_make_it_count_as_healthy(
+    lab: ControlLab,
+):
     duty = await deploy_web(lab, 4, replicas=2)
     unhealthy, well = sorted(lab.get_placed_nodes("web"))
     await report_health(lab, unhealthy, healthy=False)

@@ -81,7 +81,9 @@ class Cluster:
         return place(services, nodes, states, tasks, self.clock.now_s(), shared)
 
     def awaiting_nodes(self):
-        """Return the global services that lack a task on a node whose manager has just failed."""
+        """Return the ids of services that should run on every eligible node, but have no task on a
+        node whose manager has just failed.
+        """
         view = self.view
         statuses = [stored.record for stored in view.node_statuses.values()]
         states = self.states.judge(statuses, self.alive, self.clock.monotonic_s())

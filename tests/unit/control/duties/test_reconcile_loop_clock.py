@@ -24,7 +24,7 @@ def set_clock_back(clock: ManualClock, by: timedelta = AHEAD) -> None:
     clock.jump(clock.now() - by)
 
 
-def test_per_record_clock_equals_wall_clock_if_no_timestamp_is_in_the_future() -> None:
+def test_timeouts_use_the_wall_clock_if_a_record_has_no_timestamp_in_the_future() -> None:
     clock = ManualClock()
     times, now_s = RecordClocks(clock), clock.now_s()
     assert times.now_s("a", None) == times.now_s("a", now_s - 5.0) == now_s
@@ -32,7 +32,7 @@ def test_per_record_clock_equals_wall_clock_if_no_timestamp_is_in_the_future() -
     assert times.now_s("a", now_s) == now_s + AHEAD.total_seconds()
 
 
-def test_per_record_clock_counts_on_from_a_stored_timestamp_that_is_in_the_future() -> None:
+def test_timeouts_keep_running_if_a_record_has_a_timestamp_in_the_future() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     assert times.now_s("a", newest_s) == newest_s
@@ -55,10 +55,12 @@ def test_per_record_clock_counts_on_from_a_stored_timestamp_that_is_in_the_futur
         pytest.param((100.0, 101.0, 102.0, 103.0), id="a further target is healthy at each look"),
     ],
 )
-def test_per_record_clock_advances_steadily_when_the_record_gets_a_newer_timestamp(
+def test_timeouts_run_steadily_if_a_future_dated_record_gets_a_newer_timestamp(
     newest_s: tuple[float, ...],
 ):
-    """If each new timestamp reset the clock, a timeout on that record might never expire."""
+    """A record with a timestamp in the future gets its own clock for timeouts. If each new
+    timestamp reset that clock, a timeout might never expire.
+    """
     clock = ManualClock()
     times, start_s = RecordClocks(clock), clock.now_s()
     readings = []
@@ -68,7 +70,7 @@ def test_per_record_clock_advances_steadily_when_the_record_gets_a_newer_timesta
     assert readings == [100.0, 105.0, 110.0, 115.0]
 
 
-def test_per_record_clock_restarts_after_its_record_is_no_longer_tracked() -> None:
+def test_elapsed_time_of_a_future_dated_record_is_forgotten_once_it_is_no_longer_tracked() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     times.now_s("a", newest_s)
@@ -132,7 +134,9 @@ async def test_rollout_times_out_on_time_after_the_clock_is_set_back(fleet: Flee
 
 
 async def test_leader_with_a_slow_clock_does_not_shorten_rollout_monitoring(fleet: Fleet) -> None:
-    """The leader never writes a timestamp that is older than those already in the rollout."""
+    """A timestamp from a slow clock would make a rollout's health monitoring period seem to have
+    begun earlier. So a leader never writes a timestamp older than those already in the rollout.
+    """
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     rollout = await fleet.rotate()

@@ -130,7 +130,9 @@ async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     assert_only_primary_is_valid(rotating)
 
 
-async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) -> None:
+async def test_old_password_is_not_revoked_if_a_newer_secret_version_reuses_it(
+    rotating: RotationLab,
+):
     control = rotating.control
     await rotate_with_overlap(rotating)
     await control.secrets.rotate(control.context(), "db", SecretBytes(b"first"))
@@ -140,7 +142,7 @@ async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) 
     assert_only_primary_is_valid(rotating)
 
 
-async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) -> None:
+async def test_rolling_back_to_a_revoked_secret_version_gives_a_warning(rotating: RotationLab):
     control = rotating.control
     await control.write(msgspec.structs.replace(rotating.secret, keep=1))
     await rotate(rotating)
@@ -210,7 +212,7 @@ async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: R
 
 
 @pytest.mark.parametrize("is_rotated", [False, True])
-async def test_unrevoked_manually_replaced_version_blocks_secret_removal_only_after_a_hook_ran(
+async def test_unrevoked_old_password_blocks_secret_removal_only_if_a_rotation_hook_has_run(
     rotating: RotationLab, is_rotated: bool
 ) -> None:
     control = rotating.control
@@ -266,7 +268,7 @@ async def test_credential_that_the_external_system_rejects_is_never_delivered(
         ("program", HookResult(), False, "a custom hook reports only its success"),
     ],
 )
-async def test_login_is_shown_as_checked_only_if_the_rotation_hook_verified_it(
+async def test_rotation_status_says_whether_the_rotation_hook_tested_logging_in_with_the_password(
     rotating: RotationLab, kind: str, result: HookResult, checked: bool, reason: str
 ) -> None:
     rotating.party.kind, rotating.party.result = kind, result
@@ -276,7 +278,7 @@ async def test_login_is_shown_as_checked_only_if_the_rotation_hook_verified_it(
     assert [(row["checked"], row["reason"]) for row in shown["revoked"]] == [(checked, reason)]
 
 
-async def test_extra_passwords_on_an_account_are_reported_until_a_later_revocation_finds_none(
+async def test_extra_passwords_of_an_account_are_reported_until_the_rotation_hook_finds_none(
     rotating: RotationLab,
 ):
     rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)

@@ -145,10 +145,12 @@ async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
     assert fleet.find_canary() == fleet.nodes[2]
 
 
-async def test_rollout_that_replaces_an_unfinished_one_rolls_back_to_the_version_before_both(
+async def test_failed_rollout_also_undoes_an_unfinished_rollout_that_it_superseded(
     fleet: Fleet,
 ):
-    """The first rollout's canary keeps its version until the second rollout reaches that node."""
+    """When a new rollout supersedes an unfinished one, a node that was already updated keeps its
+    secret version until the new rollout reaches it.
+    """
     await fleet.set_up()
     first = await fleet.rotate()
     canary = fleet.find_canary()
@@ -209,7 +211,9 @@ async def test_failure_during_rollback_fails_the_rollout_and_is_reported(fleet: 
     assert fleet.list_assigned_versions() == [1, 1, 1]
 
 
-async def test_on_failure_continue_updates_other_nodes_and_records_the_error(fleet: Fleet) -> None:
+async def test_rollout_set_to_continue_on_failure_updates_the_other_nodes_after_one_fails(
+    fleet: Fleet,
+):
     draft = UpdateDraft(parallelism=1, on_failure=FailureAction.CONTINUE)
     await fleet.set_up(draft)
     rollout = await fleet.rotate()

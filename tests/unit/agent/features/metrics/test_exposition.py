@@ -83,7 +83,7 @@ def test_metrics_show_counters_and_agent_state() -> None:
     assert "process_resident_memory_bytes" in samples
 
 
-def test_metrics_without_value_are_omitted() -> None:
+def test_lease_and_last_update_metrics_are_omitted_until_they_have_a_value() -> None:
     samples = parse_samples(render(Counters(), EMPTY_STATE))
     assert "strongroom_agent_lease_seconds_left" not in samples
     assert "strongroom_agent_since_applied_seconds" not in samples
@@ -233,7 +233,7 @@ async def wait_for_metric(config: AgentConfig, name: str, least: float) -> dict[
 @pytest.mark.needs_root
 @pytest.mark.threat("T-45")
 async def test_metrics_of_running_agent_track_files_leases_and_sessions(config: AgentConfig):
-    """The metrics must also reflect a file whose lease the manager stops renewing."""
+    """If the manager stops renewing a file's lease, the metrics count that file as expired."""
     files = (CANARY, 1), ("b", 1)
     assigned = build_service_assignment(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
     clock = ManualClock(Clock().now())

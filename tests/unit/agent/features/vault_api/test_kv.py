@@ -57,7 +57,7 @@ def test_secret_is_readable_through_kv_v1_and_v2_paths(name, data):
     assert send_request(f"/v1/secret/{name}")[1]["data"] == data
 
 
-def test_only_mounted_secret_version_is_readable():
+def test_vault_api_serves_only_the_secret_version_that_is_currently_mounted():
     assert send_request("/v1/secret/data/text?version=1")[0] == 200
     assert send_request("/v1/secret/data/text?version=2") == (404, {"errors": []})
 
@@ -150,7 +150,7 @@ async def test_socket_serves_both_http_and_native_protocol(tmp_path):
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-19")
-async def test_http_request_from_a_uid_other_than_the_services_is_refused(tmp_path):
+async def test_http_request_is_refused_unless_the_caller_has_the_uid_of_the_service(tmp_path):
     """Even root is refused, because it does not have the service's uid."""
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", 61_001, 61_001)
