@@ -63,7 +63,7 @@ def test_new_operators_commands_succeed_despite_a_partitioned_manager(files):
     simulate(story, 1)
 
 
-def test_write_succeeds_although_partitioned_manager_lacks_the_secret(files):
+def test_client_can_rotate_a_new_secret_that_a_partitioned_manager_does_not_know_yet(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         addresses = tuple(manager.config.api_address for manager in cluster.managers.values())
@@ -78,7 +78,7 @@ def test_write_succeeds_although_partitioned_manager_lacks_the_secret(files):
 
 
 @pytest.mark.threat("T-141")
-def test_lagging_manager_still_enforces_a_node_reservation_that_was_just_made(files):
+def test_lagging_manager_refuses_a_service_label_for_which_a_node_was_just_reserved(files):
     async def story(cluster):
         bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
@@ -93,7 +93,7 @@ def test_lagging_manager_still_enforces_a_node_reservation_that_was_just_made(fi
     simulate(story, 1)
 
 
-def test_lagging_manager_uses_current_data_to_preview_restricting_a_secret_to_nodes(files):
+def test_lagging_manager_finds_a_just_created_secret_when_previewing_a_change_to_it(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))

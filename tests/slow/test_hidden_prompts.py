@@ -239,7 +239,9 @@ WHOLE = {
 
 
 @pytest.mark.parametrize("name", WHOLE)
-def test_complete_key_or_token_is_accepted_despite_following_lines(shell, admin, name):
+def test_hidden_prompt_accepts_a_complete_key_or_token_even_if_more_lines_follow(
+    shell, admin, name
+):
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     assert shell.run(UNLOCK, "Unlock key: ", f"{WHOLE[name]}\ntrue\n") == 0
     assert admin.get_only_request().json == {"unlock_key": WHOLE[name].replace(" ", "").strip("'")}
@@ -252,7 +254,7 @@ def test_text_pasted_after_a_complete_key_does_not_reach_the_shell(shell, admin)
     assert not shell.has_leaked()
 
 
-def test_multiline_paste_is_refused_for_a_wrapped_key_or_a_secret_value(shell, manager, admin):
+def test_pasted_unlock_key_or_secret_value_is_refused_if_it_spans_two_lines(shell, manager, admin):
     assert shell.run(UNLOCK, "Unlock key: ", f"{START}{KEY[:-1]}\r{KEY[-1]}\r{END}") == 1
     assert shell.run(CREATE, "Value: ", f"{START}{KEY}\rcanary\r{END}") == 1
     assert manager.requests == admin.requests == []

@@ -91,9 +91,10 @@ def check_exposure_marks(world: CrashableCluster, evicted: Sequence[str]) -> Non
 async def play_story(
     world: CrashableCluster, story: Sequence[str], deaths: Sequence[int | None]
 ) -> int:
-    """Run the actions of `story`, and return the number of steps since the manager's last start.
+    """Run the actions of `story`, restarting the manager and retrying the action after each crash.
 
-    After its i-th start, the manager crashes at step `deaths[i]`, and the action is retried.
+    `deaths` gives, for each run of the manager, the step (such as a transaction or a message) at
+    which it crashes. Return the number of steps in its last run.
     """
     left = list(deaths)
     await world.start_manager(Fuse(left.pop(0)) if left else None)
@@ -122,8 +123,8 @@ STORY = (
 async def test_every_secret_delivery_is_recorded_despite_a_manager_crash_at_any_step(
     tmp_path: Path, seed: int, stride: int
 ) -> None:
-    """In a short run, the manager crashes only at every fourth step, starting at a step that the
-    random seed chooses.
+    """To save time, the quick variant of this test crashes the manager only at every fourth step.
+    The random seed chooses the first of these steps.
     """
     template = await CrashableCluster.create(tmp_path / "template.db", seed)
     clean = template.copy_to(tmp_path / "clean.db")

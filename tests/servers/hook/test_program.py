@@ -339,7 +339,9 @@ async def test_script_with_windows_line_endings_gets_specific_error(hooks: HookD
     assert "end as on Windows" in hooks.listed()[0][2]
 
 
-async def test_testing_a_hook_passes_it_no_secret_value(hooks: HookDirectory, tmp_path: Path):
+async def test_trial_run_of_a_rotation_hook_receives_no_secret_value(
+    hooks: HookDirectory, tmp_path: Path
+):
     """Even a dummy value is unsafe: a hook that does not know the action `test` might set it as the
     real password.
     """

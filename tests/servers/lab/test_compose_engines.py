@@ -97,7 +97,7 @@ def test_any_engine_sh_disables_swap_protection_for_lab_but_not_for_small_cluste
 
 
 @pytest.mark.control("T-203", without="packaging/small-cluster/small-cluster")
-def test_small_cluster_with_lab_settings_loses_swap_protection(clone: Path) -> None:
+def test_small_cluster_would_lose_swap_protection_if_it_read_the_labs_settings(clone: Path) -> None:
     run_shell(clone, ANY_ENGINE)
     assert (
         list_protections(resolve_compose(clone, f"{SMALL_CLUSTER} compose"), "agent") == [True] * 3
@@ -183,7 +183,7 @@ def test_untested_container_engine_gets_warning(clone: Path, engine: str, named:
     assert named in messages
 
 
-def test_start_on_macos_is_refused_only_without_gnu_coreutils(clone: Path) -> None:
+def test_small_cluster_refuses_to_start_on_macos_unless_gnu_coreutils_are_installed(clone: Path):
     add_program(clone, "uname", "#!/bin/sh\necho Darwin\n")
     realpath = f'#!/bin/sh\n[ "$1" != -m ] && exec {shutil.which("realpath")} "$@"\n'
     add_program(clone, "realpath", realpath)
@@ -218,7 +218,7 @@ def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
         ("/mnt/a:b", "/mnt/a:b/run/media/usb/key", "/mnt/a:b"),
     ],
 )
-def test_auto_unlock_container_mounts_a_parent_of_the_key_path_that_exists_after_reboot(
+def test_auto_unlock_container_gets_a_parent_directory_of_the_key_as_a_read_only_mount(
     clone, directory, file, source
 ):
     mount = resolve_key_mount(clone, directory, file)

@@ -25,7 +25,9 @@ TRUST_DOMAIN = "test.strongroom"
 
 @dataclass
 class InitialisedCluster:
-    """A newly initialised cluster: its configuration, keys, open store and use cases."""
+    """A newly initialised cluster: its configuration, keys, open store and the manager's business
+    logic.
+    """
 
     config: Config
     clock: ManualClock

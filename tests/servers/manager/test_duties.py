@@ -94,7 +94,7 @@ def get_node_state(lab: ControlLab, node_id: NodeId) -> NodeState:
     return stored.record.state
 
 
-async def test_manager_elected_for_background_jobs_places_services_and_resigns_when_stopped(
+async def test_elected_manager_assigns_services_to_nodes_and_gives_up_leadership_when_stopped(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.join("one")
@@ -247,7 +247,9 @@ def high_slow_write_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_idle_manager_writes_rarely(stores: StoreFixture, probe: Writability) -> None:
+async def test_store_health_probe_of_an_idle_manager_writes_only_at_long_intervals(
+    stores: StoreFixture, probe: Writability
+):
     assert await does_probe_write(probe)
     stores.clock.advance(writability.IDLE_WRITE_S - 1)
     assert not await does_probe_write(probe)
@@ -347,11 +349,11 @@ async def test_manager_gives_up_background_jobs_only_after_prolonged_write_failu
     assert not probe.is_lost()
 
 
-async def test_in_memory_copy_of_the_store_is_reported_if_it_lags_behind_writes(
+async def test_health_probe_reports_that_the_in_memory_copy_of_the_store_is_out_of_date(
     probe: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Writes still succeed, but the manager no longer receives the change events that update its
-    copy.
+    """A manager may stop receiving the change events that update its in-memory copy of the store.
+    Writes still succeed then, so a test write alone would miss the fault.
     """
     await probe.check_once()
     assert probe.reason == ""

@@ -16,7 +16,7 @@ def measure_wal(root):
         return len(file.read(1 << 20).rstrip(b"\0"))
 
 
-async def test_idle_managers_infrequent_probes_add_as_many_wal_bytes_as_frequent_probes(
+async def test_infrequent_health_probes_fill_the_etcd_write_ahead_log_as_fast_as_frequent_ones(
     tmp_path, seed, monkeypatch
 ):
     monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # tolerate a stall of the machine

@@ -40,7 +40,7 @@ def test_each_feature_route_lies_under_a_url_path_that_the_feature_declares(case
 
 
 @pytest.mark.parametrize("create", ["create_api", "create_join_api", "create_local_api"])
-def test_core_routes_neither_trigger_loading_of_feature_routes_nor_shadow_them(cases, create):
+def test_core_api_routes_do_not_overlap_with_the_routes_of_optional_features(cases, create):
     app = getattr(build_applications(cases), create)()
     core = list(app.routes)
     for route in core:

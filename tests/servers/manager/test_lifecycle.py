@@ -162,11 +162,12 @@ async def _join(manager: Lifecycle) -> None:
         pass
 
 
-async def test_stale_init_in_progress_marker_does_not_let_init_delete_a_working_cluster(
+async def test_leftover_marker_file_does_not_make_init_delete_an_existing_cluster(
     config: Config,
 ):
-    """`init` deletes existing data if it finds its in-progress marker but no sealed key file. A
-    stale marker must not cause that when a working cluster loses its key file.
+    """`init` treats data as its own unfinished work, and deletes it, if its in-progress marker
+    exists and the root key file does not. A leftover marker must not cause that when a working
+    cluster loses its key file.
     """
     unlock_key = await init_and_stop(config)
     (config.data_dir / FOUNDING_MARK).touch()

@@ -211,7 +211,7 @@ async def test_deleted_audit_record_after_checkpoint_is_detected(
     assert "audit" in await find_faults(lab)
 
 
-async def test_deleting_the_newest_audit_records_is_detected_if_the_changes_they_logged_remain(
+async def test_truncated_audit_log_is_detected_if_the_store_has_changes_that_the_log_lacks(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
@@ -238,7 +238,7 @@ async def test_replayed_old_checkpoint_is_detected(
 
 
 @pytest.mark.parametrize("kind", [Kind.AUDIT_CHECKPOINT, Kind.AUDIT_SUMMARY])
-async def test_deleted_checkpoint_or_summary_is_detected(
+async def test_integrity_check_detects_a_deleted_checkpoint_or_summary_of_the_trimmed_audit_log(
     lab: StoreFixture, store: SealedStore, tmp_path: Path, kind: Kind
 ) -> None:
     await create_nodes(store, "n1")
@@ -380,7 +380,7 @@ async def list_boot_ids(store: SealedStore) -> set[str]:
     return {stored.record.boot for stored in store.view.audit_streams.values()}
 
 
-async def test_trim_drops_audit_chains_of_earlier_manager_runs_but_keeps_those_of_idle_managers(
+async def test_audit_trim_drops_a_managers_hash_chains_after_a_restart_but_not_while_it_is_idle(
     lab: StoreFixture, tmp_path: Path
 ) -> None:
     idle = await lab.open("m2", "idle")

@@ -38,7 +38,7 @@ def test_table_prints_thousands_of_milliseconds_without_exponent() -> None:
     assert "| 1,500 | 4.0 |" in as_table(compute_distances(extract_values(rows)))
 
 
-def test_operation_is_left_out_if_a_needed_measurement_is_missing() -> None:
+def test_overhead_table_omits_an_operation_whose_baseline_was_not_measured() -> None:
     assert compute_distances(extract_values([Row.of(targets.TO_FILE, "ms", [20.0])])) == []
     missing = [Row.missing(WRITE, "no engine"), Row.of(targets.TO_FILE, "ms", [20.0])]
     assert compute_distances(extract_values(missing)) == []

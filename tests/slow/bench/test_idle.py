@@ -18,7 +18,7 @@ def build_fake_system(name: str) -> SimpleNamespace:
     return SimpleNamespace(name=name, processes=lambda: {SERVER: [os.getpid()]})
 
 
-def test_short_comparison_with_other_products_measures_memory_but_not_idle_writes() -> None:
+def test_quick_benchmark_of_idle_products_measures_memory_but_not_disk_writes() -> None:
     rows = at_rest.measure_idle_systems(
         build_fake_system("ours"),
         build_fake_system("on SQLite"),
@@ -31,7 +31,7 @@ def test_short_comparison_with_other_products_measures_memory_but_not_idle_write
     assert "--full" in as_table([left_out])
 
 
-def test_short_comparison_of_releases_skips_measuring_idle_writes_and_prints_why(capsys) -> None:
+def test_quick_release_benchmark_says_why_it_does_not_measure_idle_disk_writes(capsys) -> None:
     rows = list(release.measure([release.IDLE], SHORT))
     assert {row.name: row.n for row in rows} == {targets.IDLE_ON_SQLITE: 0, targets.IDLE_ON_ETCD: 0}
     print_progress(rows[0])

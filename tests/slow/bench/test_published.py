@@ -116,7 +116,7 @@ def test_release_comparison_shows_old_and_new_measurements_and_flags_a_missed_ta
 
 
 @pytest.mark.parametrize("times", [2, 400])
-def test_chart_draws_ratio_and_its_inverse_as_equally_long_opposite_bars(times):
+def test_chart_draws_equal_speedup_and_slowdown_as_equal_bars_in_opposite_directions(times):
     rows = [
         Row.of("a: ahead of <x>", "times", [times]),
         Row.of("b: ahead of y", "times", [1 / times]),

@@ -58,7 +58,7 @@ class CountingSide:
         return float(self.created)
 
 
-def test_product_comparison_measures_listing_speed_before_creating_more_secrets() -> None:
+def test_listing_benchmark_runs_before_other_benchmarks_add_secrets() -> None:
     samples = compare([CountingSide(), CountingSide()], Amount(5, 5), 3, 1)
     assert samples[Work.LIST, "counting"] == [0.0] * 6
     assert samples[Work.CREATE_TOGETHER, "counting"] == [10.0, 10.0, 20.0, 20.0, 30.0, 30.0]
@@ -110,7 +110,7 @@ def test_percentile_returns_an_actual_sample_but_interpolates_the_median() -> No
     assert percentile([7.0], 1.0) == 7.0
 
 
-def test_benchmark_target_names_state_the_workload_sizes_that_a_full_run_uses() -> None:
+def test_workload_sizes_in_benchmark_titles_match_those_of_a_full_run() -> None:
     rotations = sides.FULL.rotations
     sizes = {
         targets.LISTED: LISTED,

@@ -110,7 +110,9 @@ def test_creating_an_existing_service_suggests_service_update(cluster, admin):
     assert read_files(cluster) == {"db": b"one", "key": b"new"}
 
 
-def test_unknown_remove_secret_flag_suggests_a_flag_that_detaches_only_that_secret(cluster, admin):
+def test_flag_suggested_for_a_misspelt_secret_rm_flag_detaches_only_the_named_secret(
+    cluster, admin
+):
     admin.run_ok("secret create key", b"other")
     admin.run_ok("service update web --secret-add key")
     admin.run_failing(2, "service update web --remove-secret db")
@@ -118,7 +120,9 @@ def test_unknown_remove_secret_flag_suggests_a_flag_that_detaches_only_that_secr
     assert read_files(cluster) == {"key": b"other"}
 
 
-def test_unknown_add_secret_flag_suggests_a_flag_that_keeps_the_other_secrets(cluster, admin):
+def test_flag_suggested_for_a_misspelt_secret_add_flag_keeps_the_services_other_secrets(
+    cluster, admin
+):
     admin.run_ok("secret create key", b"other")
     admin.run_failing(2, "service update web --add-secret key")
     admin.run_ok(f"service update web {admin.extract_from_message('did you mean `(.*?)`')} key")
@@ -253,7 +257,7 @@ def test_adding_an_existing_operator_suggests_how_to_get_a_new_token(admin, bob)
     assert bob.run_ok("secret ls -q") == ""
 
 
-def test_denied_secret_create_suggests_joining_a_team_and_then_adding_its_label(admin, bob):
+def test_user_who_may_not_create_a_secret_is_advised_to_join_a_team_and_use_its_label(admin, bob):
     admin.run_ok("team create shop --grant team=shop:control")
     bob.run_failing(3, line := "secret create key", b"new")
     admin.run_ok(bob.command("team update", TEAM="shop"))
@@ -262,7 +266,7 @@ def test_denied_secret_create_suggests_joining_a_team_and_then_adding_its_label(
     assert bob.run_ok("secret ls -q") == "key\n"
 
 
-def test_unknown_member_rm_flag_suggests_a_flag_that_removes_the_team_member(admin, bob):
+def test_wrong_flag_for_removing_a_team_member_gets_a_working_suggestion(admin, bob):
     admin.run_ok("secret label db team=shop")
     admin.run_ok("team create shop --member bob:view --grant team=shop:control")
     assert bob.run_ok("secret ls -q") == "db\n"

@@ -112,7 +112,7 @@ def test_ca_rotation_keeps_certificates_valid_despite_a_wrong_manager_clock():
 
 
 @pytest.mark.parametrize("error_s", [-2 * HOUR, 2 * HOUR])
-def test_ca_rotation_waits_until_the_only_managers_clock_is_corrected(error_s):
+def test_ca_rotation_in_a_single_manager_cluster_waits_while_the_managers_clock_is_wrong(error_s):
     with new_site() as site:
         first = site.create_service()
         site.ahead_s = {site.find_manager(): error_s}

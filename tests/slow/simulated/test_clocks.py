@@ -106,7 +106,7 @@ def test_old_secret_version_gets_its_full_grace_period_right_after_a_clock_jump(
     assert three.list_clock_problems() == []
 
 
-def test_old_secrets_grace_period_survives_a_clock_jump_while_a_manager_is_down(three):
+def test_clock_jump_does_not_expire_an_old_secret_version_early_while_a_manager_is_down(three):
     three.rotate("1h")
     three.managers["m3"].stop()
     three.set_clock("m1", WEEKS_S)
@@ -116,7 +116,9 @@ def test_old_secrets_grace_period_survives_a_clock_jump_while_a_manager_is_down(
 
 
 @pytest.mark.parametrize("wrong", ["m1", "m2"])  # either may win the duties
-def test_old_secrets_grace_period_survives_a_cluster_restart_with_one_wrong_clock(three, wrong):
+def test_cluster_restart_with_one_wrong_clock_does_not_expire_an_old_secret_version_early(
+    three, wrong
+):
     three.rotate("1h")
     for manager in three.managers.values():
         manager.stop()
@@ -154,7 +156,7 @@ def test_long_absent_manager_loses_its_vote_on_the_cluster_time(three, monkeypat
     assert three.error_s("m1") == HOUR_S
 
 
-def test_request_in_the_instant_after_all_clocks_jumped_gets_the_new_time(three):
+def test_rotation_right_after_all_clocks_jump_ahead_keeps_the_old_version_valid(three):
     three.members.clock.move_calendar(2 * HOUR_S)
     three.rotate("1h")
     three.wait(20)
@@ -219,7 +221,7 @@ def test_scheduled_rotation_and_revocation_resume_after_the_clock_jumps_ahead_an
     assert site.logs_in()
 
 
-def test_old_secrets_grace_period_survives_a_clock_jump_back_and_ahead(site):
+def test_setting_the_clock_back_and_forward_does_not_revoke_the_old_password_early(site):
     site.admin.run_ok("secret rotate db --generate --overlap 1h --detach")
     site.wait(10)
     site.skip(-2 * HOUR_S)

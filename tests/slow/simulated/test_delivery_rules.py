@@ -303,7 +303,7 @@ def test_rules_that_withhold_secrets_from_a_node_are_enforced_on_every_delivery_
 
 
 @pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
-def test_removing_any_secret_delivery_rule_is_detected_by_the_table_of_test_cases(
+def test_disabling_any_secret_delivery_rule_changes_the_outcome_of_a_test_case(
     rule, seed, monkeypatch
 ):
     monkeypatch.setattr(delivery, "RULES", [other for other in delivery.RULES if other is not rule])

@@ -44,7 +44,7 @@ def test_service_update_that_only_respells_or_reorders_flags_keeps_the_rollback_
     assert lost == []
 
 
-def test_order_of_secret_flags_decides_which_version_a_template_inserts(cluster, admin):
+def test_template_uses_the_first_listed_version_if_a_secret_is_attached_twice(cluster, admin):
     admin.run_ok("secret create key", b"first")
     admin.run_ok("config create site --template", b'{{ secret "key" }}')
     admin.run_ok(f"service update web --config site {PINNED} {PRIMARY}")

@@ -1,6 +1,7 @@
-"""The advice of `status` works when an evicted node had the parts of an imported URL.
+"""Tests the fixes that `status` suggests when a compromised node had a connection URL.
 
-`secret import --templates` stores the text around a URL's password as secrets, called parts.
+`secret import --templates` splits such a URL into secrets: the password, and the "parts" before and
+after it. All of them count as leaked when the node is evicted.
 """
 
 import pytest
@@ -21,7 +22,9 @@ def cluster():
 
 @pytest.fixture
 def admin(cluster):
-    """Return an admin who evicted a node with an imported URL, and rotated the URL's password."""
+    """Import a connection URL as secrets, evict a node that received them, and rotate the URL's
+    password. Return the admin's shell.
+    """
     admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
     (admin.home / ".env").write_text("PASSWORD=first\nURL=redis://shop:${PASSWORD}@db:6390\n")
     admin.run_ok("secret import .env --service shop --templates")
@@ -47,7 +50,7 @@ def describe_url_file(admin):
     return {key: file[key] for key in ("mode", "on_lease_loss", "lease_s")}
 
 
-def test_evict_and_status_warn_against_replacing_leaked_url_parts_with_random_values(admin):
+def test_operator_is_warned_not_to_replace_parts_of_a_leaked_url_with_random_values(admin):
     rows = admin.shell.json("node", "evict", "n1", "--rotate")["secrets"]
     details = [row["detail"] for row in rows if row["outcome"] == "must be rotated"]
     lines = [line for line in admin.run_ok("status").splitlines() if "must be rotated" in line]
@@ -75,7 +78,7 @@ def test_moving_harmless_url_parts_into_the_template_clears_the_leaked_secret_wa
     assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
 
 
-def test_suggested_update_keeps_an_unrelated_secret_named_like_a_url_part(admin):
+def test_suggested_fix_for_a_leaked_url_keeps_an_unrelated_secret_with_a_similar_name(admin):
     admin.run_ok("secret create URL.part1 -", b"unrelated")
     admin.run_ok("service update shop --secret-add source=URL.part1,target=own --detach")
     _, _, create, update, _ = list_fixes(admin)
@@ -86,7 +89,7 @@ def test_suggested_update_keeps_an_unrelated_secret_named_like_a_url_part(admin)
     assert {reference["target"] for reference in references} == {"PASSWORD", "URL", "own"}
 
 
-def test_suggested_rotation_of_an_exposed_url_part_changes_the_rendered_url(cluster, admin):
+def test_suggested_rotation_of_part_of_a_leaked_url_updates_the_url_on_the_node(cluster, admin):
     (admin.home / "FILE").write_text("redis://other:")
     admin.run_ok(list_fixes(admin)[0])
     assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"

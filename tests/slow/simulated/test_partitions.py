@@ -69,7 +69,7 @@ async def lose_minority(cluster: Cluster, fault: str = "cut_off") -> None:
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["cut_off", "isolated"])
-def test_nodes_leave_managers_in_a_minority_partition_before_their_file_leases_expire(
+def test_nodes_reconnect_to_the_majority_of_managers_before_their_secret_files_expire(
     seed, size, fault
 ):
     simulate(lambda cluster: lose_minority(cluster, fault), seed, size)
@@ -83,7 +83,7 @@ def test_manager_without_quorum_disconnects_agents_of_older_releases_so_they_fai
     simulate(lose_minority, seed)
 
 
-def test_agent_logs_a_lost_session_only_when_the_reason_changes(seed) -> None:
+def test_agent_does_not_log_the_same_connection_failure_repeatedly(seed) -> None:
     async def story(cluster: Cluster) -> None:
         for _ in range(2):
             before = count_events(cluster, "session.lost")

@@ -30,7 +30,7 @@ def assert_logins_work(stage, replicas):
     assert not any(program.refused for program in replicas)
 
 
-def test_default_rotate_timeout_covers_slow_parallel_and_serial_restarts(stage, replicas):
+def test_default_rotation_timeout_is_long_enough_for_programs_that_restart_slowly(stage, replicas):
     for program in replicas:
         program.drain_s = 28
     assert stage.run(f"{ROTATE} --timeout 5s").code == 4
@@ -58,7 +58,9 @@ def test_no_login_fails_when_manager_or_agent_fails_during_a_rotation(stage, rep
         assert_logins_work(stage, replicas)
 
 
-def test_rotation_waits_for_program_restarts_on_nodes_that_return_late(stage, replicas):
+def test_programs_can_log_in_although_their_nodes_were_offline_when_a_rotation_began(
+    stage, replicas
+):
     for node in ("n2", "n3"):
         stage.fail(node, "stopped")
     assert stage.run(ROTATE).code == 4
@@ -97,7 +99,9 @@ def test_rotate_exits_6_if_a_program_crashes_and_suggested_rollback_works(
     assert_logins_work(stage, replicas)
 
 
-def test_old_password_stays_valid_across_reboots_until_crashed_programs_run(stage, replicas):
+def test_old_password_stays_valid_across_reboots_while_programs_crash_on_the_new_one(
+    stage, replicas
+):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     assert stage.run(ROTATE).code == 6
@@ -136,7 +140,7 @@ def test_next_rotation_waits_until_crashed_programs_are_started_again(stage, rep
         assert_logins_work(stage, replicas)
 
 
-def test_rotation_succeeds_with_a_warning_if_a_restart_never_finishes(stage, replicas):
+def test_rotation_succeeds_with_a_warning_if_a_program_never_finishes_restarting(stage, replicas):
     replicas[0].drain_s = math.inf
     done = stage.run(ROTATE)
     assert done.code == 0

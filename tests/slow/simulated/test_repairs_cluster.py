@@ -52,7 +52,7 @@ def schedule_backups(cluster, manager, directory):
     cluster.unlock_all()
 
 
-def test_fix_for_too_few_managers_lets_the_cluster_survive_a_failure(cluster, admin):
+def test_adding_managers_as_status_suggests_lets_the_cluster_survive_losing_one(cluster, admin):
     (admin.home / "key").write_text(cluster.unlock_key)
     for _ in range(2):
         token = Advice(admin.shell, Code.TOO_FEW_MANAGERS).follow()
@@ -62,7 +62,7 @@ def test_fix_for_too_few_managers_lets_the_cluster_survive_a_failure(cluster, ad
     assert_delivers(cluster, admin)
 
 
-def test_fix_for_a_locked_manager_returns_it_to_the_quorum(cluster, managers, admin):
+def test_suggested_fix_returns_a_locked_manager_to_the_quorum(cluster, managers, admin):
     managers[2].stop()
     managers[2].start()
     Advice(admin.shell, Code.MANAGER_DOWN, on=managers[2]).follow(cluster.unlock_key.encode())
@@ -70,7 +70,9 @@ def test_fix_for_a_locked_manager_returns_it_to_the_quorum(cluster, managers, ad
     assert_delivers(cluster, admin)
 
 
-def test_advice_for_an_unwritable_store_leads_to_unlocking_a_manager(cluster, managers, admin):
+def test_status_suggests_unlocking_if_locked_managers_make_the_store_unwritable(
+    cluster, managers, admin
+):
     for manager in managers[1:]:
         manager.stop()
         manager.start()
@@ -80,7 +82,9 @@ def test_advice_for_an_unwritable_store_leads_to_unlocking_a_manager(cluster, ma
     assert_delivers(cluster, admin)
 
 
-def test_fix_for_a_stalled_root_key_rotation_completes_it(cluster, managers, admin):
+def test_suggested_fix_completes_a_root_key_rotation_stalled_by_an_offline_manager(
+    cluster, managers, admin
+):
     store = cluster.members.managers["m1"].serving().store
     before = store.cluster.root_key_at
     time.sleep(5)
@@ -113,7 +117,7 @@ def test_suggested_fix_for_an_expiring_root_ca_gives_the_node_a_new_root_ca(monk
     assert_delivers(cluster, admin)
 
 
-def test_fix_for_an_unfinished_upgrade_enables_newer_features(monkeypatch, request):
+def test_finishing_an_upgrade_as_status_suggests_enables_newer_features(monkeypatch, request):
     monkeypatch.setattr(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
     admin = request.getfixturevalue("admin")
     admin.run_failing(1, line := "secret update db --owner-decides")
@@ -156,7 +160,9 @@ def test_suggested_fix_locks_out_an_operator_added_by_a_removed_admin(cluster, a
     friend.run_failing(3, "secret ls")
 
 
-def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, admin):
+def test_suggested_fix_delivers_a_secret_that_required_images_signed_by_a_deleted_team(
+    cluster, admin
+):
     admin.run_ok("team create release")
     admin.run_ok("secret update db --signed-by release --yes")
     admin.run_ok("team rm release")
@@ -166,9 +172,7 @@ def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, adm
     assert_delivers(cluster, admin)
 
 
-def test_status_suggests_signing_an_image_and_reports_when_its_signer_leaves_the_team(
-    cluster, admin
-):
+def test_status_reports_an_image_whose_signer_has_left_the_signing_team(cluster, admin):
     bob, image = enrol(cluster, admin, "bob", "member"), make_digest("shop")
     bob.shell.env["DOCKER_HOST"] = f"unix://{bob.home}/no-engine"
     SshSigner(bob.home / "key")

@@ -63,7 +63,7 @@ def follow_listed_advice(advice):
 
 
 @pytest.mark.long
-def test_fix_for_a_node_awaiting_admission_restores_delivery(site):
+def test_readmitting_a_node_after_a_restore_as_status_suggests_resumes_secret_delivery(site):
     restore(site)
     Advice(site.admin.shell, Code.NODE_AWAITS_ADMISSION).follow(NAME="n1")
     site.wait(30)
@@ -98,7 +98,7 @@ def test_suggested_fix_resumes_rotations_paused_by_a_restore_even_if_no_node_is_
 
 
 @pytest.mark.long
-def test_fix_for_a_password_lost_in_a_restore_gives_all_services_a_valid_value(site):
+def test_suggested_fix_gives_all_services_a_valid_password_after_restoring_an_old_backup(site):
     restore(site, ROTATE)
     admit_node(site)
     follow_listed_advice(Advice(site.admin.shell, Code.LOST_VERSION_HELD))
@@ -109,7 +109,7 @@ def test_fix_for_a_password_lost_in_a_restore_gives_all_services_a_valid_value(s
 
 
 @pytest.mark.long
-def test_password_lost_in_restore_and_reboot_can_be_replaced_and_revoked(site):
+def test_suggested_fix_replaces_a_password_that_neither_backup_nor_rebooted_node_has(site):
     restore(site, ROTATE)
     admit_node(site)
     lost = site.node.read("web", "db")
@@ -133,7 +133,7 @@ def test_password_lost_in_restore_and_reboot_can_be_replaced_and_revoked(site):
 
 
 @pytest.mark.long
-def test_fix_replaces_a_password_that_was_revoked_after_the_backup(site):
+def test_suggested_fix_replaces_a_restored_password_that_was_revoked_after_the_backup(site):
     restore(site, ROTATE, "service rm web")
     admit_node(site)
     assert not site.logs_in()
@@ -141,7 +141,7 @@ def test_fix_replaces_a_password_that_was_revoked_after_the_backup(site):
     assert site.logs_in()
 
 
-def test_suggested_fix_unblocks_a_node_after_a_secret_version_number_was_reused(site):
+def test_suggested_fix_resumes_delivery_if_node_and_store_disagree_on_a_secret_version(site):
     revert_rotation(site)
     site.admin.run_ok("secret rotate db --detach", b"other bytes")
     site.node.start()
@@ -154,7 +154,7 @@ def test_suggested_fix_unblocks_a_node_after_a_secret_version_number_was_reused(
 
 
 @pytest.mark.long
-def test_fix_reactivates_a_recovery_key_that_a_restore_suspended(site):
+def test_suggested_fix_reactivates_a_recovery_key_that_a_restore_disabled(site):
     site.admin.run_ok("backup key create --output recovery.key")
     key = site.admin.home / "recovery.key"
     restore(site)
@@ -164,7 +164,7 @@ def test_fix_reactivates_a_recovery_key_that_a_restore_suspended(site):
 
 
 @pytest.mark.long
-def test_signing_policy_stays_in_force_when_confirmed_after_a_restore(site):
+def test_restored_secret_still_requires_signed_images_after_an_admin_confirms_its_policy(site):
     site.admin.run_ok("team create release")
     site.admin.run_ok("secret create key --signed-by release", b"value")
     restore(site)

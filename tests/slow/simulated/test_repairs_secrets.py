@@ -39,7 +39,7 @@ def test_suggested_fix_revokes_a_leaked_password_without_waiting_for_its_grace_p
     assert_replaced(site)
 
 
-def test_suggested_fix_for_a_leaked_secret_without_rotation_hook_stores_the_users_value(site):
+def test_suggested_fix_lets_the_user_enter_a_new_value_for_a_leaked_manually_set_secret(site):
     site.admin.run_ok("secret create key", b"stolen")
     site.admin.run_ok("service update web --secret-add key")
     expose_secret(site, "key")
@@ -54,7 +54,7 @@ def test_expiring_password_is_replaced_through_its_rotation_hook(site):
     assert_replaced(site)
 
 
-def test_suggested_fix_for_expired_secret_without_rotation_hook_stores_the_users_value(site):
+def test_suggested_fix_lets_the_user_enter_a_new_value_for_an_expired_manually_set_secret(site):
     site.admin.run_ok("secret create key --expires 5s", b"old")
     site.admin.run_ok("service update web --secret-add key")
     Advice(site.admin.shell, Code.VERSION_EXPIRED).follow(b"reissued")
@@ -70,7 +70,7 @@ def test_advice_for_an_expiring_secret_version_shows_which_service_is_pinned_to_
     assert "shop" in advice.look()
 
 
-def test_suggested_verify_command_finds_the_damaged_record_of_a_secrets_name(site):
+def test_command_suggested_for_damaged_data_reports_which_kind_of_record_is_damaged(site):
     site.admin.run_ok("secret update db --expires 1h")
     keyring = site.cluster.members.managers["m1"].serving().store.keyring
     key = keyring.engine_key(Kind.NAME.value, name_id(Kind.SECRET, "db"))
@@ -95,7 +95,7 @@ def test_advice_for_a_failed_rotation_shows_the_cause_and_retries_it(site):
     assert_replaced(site)
 
 
-def test_fix_for_a_queued_rotation_runs_it_immediately(site):
+def test_suggested_fix_runs_a_queued_rotation_immediately(site):
     site.admin.run_ok("secret rotate db --generate --overlap 1h")
     site.admin.run_ok("secret rotate db --generate --detach")
     before = site.node.read("web", "db")
@@ -117,14 +117,14 @@ def test_status_explains_that_an_overdue_rotation_waits_for_a_node(site):
     assert_replaced(site)
 
 
-def test_fix_revokes_the_old_password_after_a_manual_rotation(site):
+def test_suggested_fix_revokes_the_old_password_after_a_manual_rotation(site):
     site.party.accepted.add(b"by hand")
     site.admin.run_ok("secret rotate db", b"by hand")
     Advice(site.admin.shell, Code.REVOCATION_OWED).follow()
     assert_replaced(site)
 
 
-def test_fix_forces_a_revocation_that_waits_for_an_offline_node(site):
+def test_suggested_fix_revokes_an_old_password_without_waiting_for_an_offline_node(site):
     site.node.stop()
     site.wait(30)
     site.admin.run_ok("secret rotate db --generate --detach")
@@ -156,7 +156,7 @@ def test_advice_for_a_revoked_secret_version_shows_that_a_service_is_pinned_to_i
     assert site.node.read("shop", "db") in site.party.accepted
 
 
-def test_advice_identifies_other_valid_passwords_that_a_rotation_hook_reported(site):
+def test_suggested_command_identifies_extra_passwords_that_the_external_system_accepts(site):
     site.party.result = HookResult(other_passwords=("5e884898",))
     site.admin.run_ok("secret rotate db --generate")
     assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()

@@ -145,14 +145,14 @@ def test_rollback_of_a_secret_is_offered_only_to_those_who_control_it(cluster, w
     assert_repaired(web, admin)
 
 
-def test_fix_for_a_rollout_paused_by_a_failure_rolls_it_back(web, admin):
+def test_suggested_fix_rolls_back_a_rollout_that_paused_on_a_failure(web, admin):
     admin.run_failing(6, "secret rotate db", b"wrong")
     assert "already sent to n1" in admin.message
     Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
     assert_repaired(web, admin)
 
 
-def test_fix_for_a_manually_paused_rollout_resumes_it(cluster, admin):
+def test_suggested_fix_resumes_a_manually_paused_rollout(cluster, admin):
     cluster.add_agent()
     admin.run_ok("service update web --replicas 2 --update-parallelism 1 --update-delay 10s")
     started = admin.shell.json("secret", "rotate", "db", "--detach", stdin=b"two")
@@ -161,7 +161,7 @@ def test_fix_for_a_manually_paused_rollout_resumes_it(cluster, admin):
     assert {node.read("web", "db") for node in cluster.agents} == {b"two"}
 
 
-def test_fix_for_a_program_crashing_on_a_new_value_restores_the_old_value(cluster, admin):
+def test_suggested_fix_restores_the_old_secret_if_a_program_crashes_on_the_new_one(cluster, admin):
     node, service_id = cluster.agents[0], admin.inspect("service", "web")["id"]
     admin.run_ok("service update web --label-add tier=front")
     program = RestartedProgram(node.base / "run", service_id, node.mount("web") / "db", bool)
@@ -187,7 +187,7 @@ def test_suggested_fix_gets_a_service_with_no_eligible_node_assigned_to_a_node(
     assert cluster.agents[0].read("shop", "db") == b"one"
 
 
-def test_fix_moves_a_task_back_to_the_node_where_its_program_runs(cluster, admin):
+def test_suggested_fix_reassigns_a_service_to_the_node_where_its_program_still_runs(cluster, admin):
     home, other = cluster.agents[0], cluster.add_agent()
     home.stop()
     wait_until(lambda: other.read("web", "db"), "the task has moved", timeout_s=180)

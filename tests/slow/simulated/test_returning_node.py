@@ -99,7 +99,7 @@ def test_task_moves_back_to_a_returning_node_whose_program_still_runs(seed):
 
 
 @pytest.mark.parametrize("uses", [(Use.IDLE, Use.UNKNOWN), (Use.RUNNING, Use.RUNNING)])
-def test_returning_node_loses_secret_files_if_unused_or_the_service_runs_elsewhere(seed, uses):
+def test_reconnected_node_deletes_a_moved_services_files_if_it_no_longer_needs_them(seed, uses):
     async def story(cluster):
         web = await Web(cluster).create()
         await web.fail_over(*uses)
@@ -146,7 +146,7 @@ def test_constraint_suggested_by_status_moves_a_task_back_to_its_original_node(s
     simulate(story, seed)
 
 
-def test_secret_removal_and_lease_changes_apply_to_files_kept_by_a_returning_node(seed):
+def test_service_updates_apply_to_files_that_a_node_kept_after_the_service_moved_away(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.update([ReferenceDraft(source="db", on_lease_loss="wipe", lease_s=30.0)])
@@ -180,7 +180,7 @@ def test_evicting_a_returning_node_wipes_the_secrets_it_kept_and_flags_them_as_l
     simulate(story, seed)
 
 
-def test_files_kept_by_a_returning_node_are_deleted_for_good_once_the_node_is_excluded(seed):
+def test_draining_or_restricting_a_node_deletes_the_files_it_kept_for_a_moved_service(seed):
     async def drain(web, is_on):
         change = nodes.NodeChange(availability="drain" if is_on else "active")
         await web.send(nodes.update_node(web.home, body=change))

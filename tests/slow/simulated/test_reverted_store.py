@@ -122,7 +122,7 @@ def test_node_loses_its_newer_files_if_revert_detection_is_disabled(monkeypatch)
     assert files_after_a_revert() == (b"old", None)
 
 
-def test_client_that_saw_data_lost_in_a_revert_is_told_to_run_the_context_use_command(site):
+def test_client_that_has_seen_newer_data_than_the_reverted_store_is_told_how_to_continue(site):
     site.node.stop()
     snapshot = Snapshot(site.cluster)
     for number in range(30):
@@ -132,7 +132,7 @@ def test_client_that_saw_data_lost_in_a_revert_is_told_to_run_the_context_use_co
     assert site.type("secret ls -q").split() == ["db"]
 
 
-def test_secret_lost_in_a_revert_still_needs_rotation_if_rotated_before_node_readmission(site):
+def test_secret_rotated_before_its_node_is_readmitted_after_a_revert_must_be_rotated_again(site):
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
@@ -144,7 +144,7 @@ def test_secret_lost_in_a_revert_still_needs_rotation_if_rotated_before_node_rea
     site.store_lost_secrets()
 
 
-def test_reused_version_number_is_detected_despite_an_unacknowledged_delivery_record(site):
+def test_store_revert_is_detected_despite_a_record_of_a_delivery_that_the_node_never_got(site):
     lose_changes(site)
     site.type("secret rotate db - --detach", b"other bytes")
     # As the dead session does that a snapshot with memory brings back.
@@ -200,7 +200,7 @@ def test_node_that_reconnects_late_after_a_store_revert_must_be_readmitted_separ
     site.store_lost_secrets()
 
 
-def test_value_stored_again_after_a_revert_does_not_overwrite_a_nodes_newer_value(two_nodes):
+def test_recovering_a_lost_secret_from_one_node_keeps_a_newer_value_on_another_node(two_nodes):
     site, late = two_nodes, two_nodes.cluster.agents[1]
     site.type("service create shop --secret db --constraint node.name==n2")
     snapshot = Snapshot(site.cluster)
@@ -227,7 +227,7 @@ def test_value_stored_again_after_a_revert_does_not_overwrite_a_nodes_newer_valu
     assert site.node.read("web", "db") == b"newest"
 
 
-def test_operator_is_not_advised_to_store_a_leaked_value_again_after_a_revert(two_nodes):
+def test_advice_to_recover_a_lost_secret_from_a_node_is_withdrawn_once_the_secret_leaks(two_nodes):
     site = two_nodes
     site.type("service create shop --secret db --constraint node.name==n2")
     site.cluster.agents[1].stop()
@@ -242,7 +242,7 @@ def test_operator_is_not_advised_to_store_a_leaked_value_again_after_a_revert(tw
     assert "export" not in site.lost()["db"]["detail"]
 
 
-def test_second_revert_to_a_later_snapshot_is_detected_too(site):
+def test_store_revert_is_detected_again_after_recovery_from_an_earlier_revert(site):
     for _ in range(2):
         lose_changes(site)
         site.node.start()
@@ -252,7 +252,7 @@ def test_second_revert_to_a_later_snapshot_is_detected_too(site):
         site.type("secret rm key --drop-rollback")
 
 
-def test_second_revert_to_the_same_snapshot_loses_nothing_once_the_node_is_trusted_again(site):
+def test_node_keeps_its_newer_secrets_if_the_store_is_reverted_to_the_same_snapshot_twice(site):
     snapshot = lose_changes(site)
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
@@ -291,7 +291,7 @@ def test_revert_is_detected_when_a_node_renews_a_certificate_newer_than_the_snap
     site.store_lost_secrets()
 
 
-def test_revert_is_detected_although_the_clock_went_back_too(site):
+def test_store_revert_is_detected_even_if_the_clock_was_reverted_with_it(site):
     snapshot = Snapshot(site.cluster)
     site.cluster.members.clock.move_calendar(HOUR)
     site.change()
@@ -367,7 +367,7 @@ def test_node_falsely_reporting_a_store_revert_is_suspended_without_affecting_ot
 @pytest.mark.control(
     "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_report"
 )
-def test_false_report_of_a_revert_would_block_rotations_if_managers_waited_for_that_node(
+def test_node_falsely_reporting_a_store_revert_would_block_rotations_if_it_were_waited_for(
     monkeypatch,
 ):
     def others_go_on():
@@ -382,7 +382,7 @@ def test_false_report_of_a_revert_would_block_rotations_if_managers_waited_for_t
     assert not others_go_on()
 
 
-def test_node_can_be_admitted_again_after_renewing_its_certificate(site):
+def test_node_suspended_twice_can_be_readmitted_despite_a_certificate_renewal_in_between(site):
     for _ in range(2):
         claim_false_revision(site, site.node)
         site.type("node admit n1")
@@ -404,7 +404,7 @@ def test_node_falsely_reporting_a_store_revert_does_not_block_a_ca_rotation(two_
 # No false alarm.
 
 
-def test_lagging_and_restarted_managers_are_not_mistaken_for_a_revert():
+def test_lagging_or_restarted_manager_is_not_mistaken_for_a_store_reverted_to_a_snapshot():
     with new_site(managers=3) as site:
         members = site.cluster.members
         for number in range(3):

@@ -17,9 +17,7 @@ def find_commands(text):
 
 
 @pytest.mark.parametrize("has_hook", [True, False])
-def test_after_rollback_to_a_revoked_version_its_output_and_status_suggest_the_same_fix(
-    site, has_hook
-):
+def test_rollback_to_a_revoked_password_suggests_the_same_fix_as_the_status_command(site, has_hook):
     site.admin.run_ok("secret rotate db --generate")
     if not has_hook:
         site.admin.run_ok("secret update db --no-rotate-every --no-hook")
@@ -45,7 +43,7 @@ def test_error_for_a_destroyed_secret_version_does_not_suggest_a_revoked_version
     assert "roll back" not in site.admin.message
 
 
-def test_warning_after_rotating_a_data_key_suggests_no_rollback_to_a_revoked_version(site):
+def test_rotating_an_applications_encryption_key_suggests_no_rollback_to_the_revoked_key(site):
     site.admin.run_ok("secret label db read-once=key")
     site.admin.run_ok("secret rotate db --generate")
     assert "stored data may depend" in site.admin.message

@@ -1,5 +1,7 @@
-"""A rollback counts a node as updated only once the secret's own file has the value, not just the
-extra file that holds the previous version.
+"""Tests when a node counts as updated during the rollback of a secret.
+
+A node may already have the old value in the file `NAME.previous`. It counts as updated only once
+the file `NAME` has that value.
 """
 
 import asyncio
@@ -10,7 +12,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.simulation.cluster import simulate
 
 
-def test_node_is_not_counted_as_rolled_back_until_its_main_secret_file_has_the_value(seed):
+def test_offline_node_does_not_count_as_rolled_back_for_having_a_copy_of_the_old_value(seed):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="key", body=SecretBytes(b"one")))
         references = [ReferenceDraft(source="key", previous=True)]

@@ -72,7 +72,7 @@ def test_node_is_sent_one_secret_value_on_rotation_and_none_on_manager_failover(
     simulate(story, seed, agents=1)
 
 
-def test_each_file_is_wiped_when_its_own_lease_expires_and_later_restored(seed):
+def test_node_cut_off_from_a_quorum_wipes_each_secret_file_when_that_files_lease_expires(seed):
     leases = {"short": 30.0, "node": None, "long": 80.0}
     leased = [ReferenceDraft(source=s, on_lease_loss="wipe", lease_s=t) for s, t in leases.items()]
 

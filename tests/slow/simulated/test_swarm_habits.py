@@ -17,7 +17,7 @@ def read_files(cluster, service):
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_secret_rm_and_config_rm_flags_prefer_a_source_name_to_a_target_file_name(
+def test_detaching_a_secret_or_config_matches_its_name_before_trying_file_names(
     cluster, admin, kind
 ):
     admin.run_ok(f"{kind} create key", b"old")

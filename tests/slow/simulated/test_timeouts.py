@@ -108,7 +108,7 @@ def test_command_obeys_its_timeout_when_all_managers_are_frozen(
     assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
 
 
-def test_update_warns_at_its_timeout_if_manager_freezes_after_a_program_restart(prepare):
+def test_update_succeeds_with_a_warning_if_manager_freezes_while_a_restart_is_monitored(prepare):
     done = run_frozen(prepare("rotate none unchecked"), UPDATE, {"m1"}, after_s=4)
     assert done.code == 0
     assert "not yet proven" in done.stderr

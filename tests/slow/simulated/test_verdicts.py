@@ -52,7 +52,9 @@ def time_command(trial, line):
 @pytest.mark.parametrize(
     "row", ["rotate none process", "hook none process", "update none unchecked"]
 )
-def test_timeout_while_watching_a_restarted_program_only_warns(prepare, row):
+def test_command_only_warns_if_it_times_out_before_a_restarted_program_is_proven_stable(
+    prepare, row
+):
     trial = prepare(row)
     done, took_s = time_command(trial, f"{CHANGES[trial.row.change]} --timeout 6s")
     assert done.code == 0
@@ -65,7 +67,7 @@ def test_timeout_while_watching_a_restarted_program_only_warns(prepare, row):
 
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("change", ["hook", "urgent-hook"])
-def test_old_password_is_revoked_only_after_a_stable_restart_unless_rotation_is_urgent(
+def test_only_urgent_rotation_revokes_old_password_before_restarted_program_proves_stable(
     prepare, change
 ):
     trial = prepare(f"{change} none process")
@@ -136,7 +138,7 @@ def test_rollback_that_restarts_no_program_does_not_wait_for_a_health_check(prep
     assert took_s < 0.5
 
 
-def test_repeated_import_is_not_failed_by_an_unrelated_service_that_lacks_its_files(prepare):
+def test_repeated_secret_import_does_not_wait_for_another_service_on_an_offline_node(prepare):
     trial = prepare("import none unchecked")
     trial.run_ok(CHANGES["import"])
     trial.cluster.add_agent().stop()
@@ -147,7 +149,7 @@ def test_repeated_import_is_not_failed_by_an_unrelated_service_that_lacks_its_fi
     assert took_s < 1
 
 
-def test_import_without_service_flag_waits_for_programs_only_if_given_a_timeout(prepare):
+def test_secret_import_that_names_no_service_reports_a_crashed_program_only_with_a_timeout(prepare):
     trial = prepare("import late-crash unchecked")
     line = "secret import new.env --prefix web- --rotate"
     assert [trial.run(line + flag).code for flag in (" --timeout 20s", "", " --timeout 20s")] == [
@@ -158,7 +160,7 @@ def test_import_without_service_flag_waits_for_programs_only_if_given_a_timeout(
 
 
 @pytest.mark.long
-def test_large_import_succeeds_although_records_of_its_first_rollouts_are_deleted(prepare):
+def test_secret_import_succeeds_with_more_rotations_than_the_rollout_history_retains(prepare):
     trial = prepare("import none unchecked")
     trial.program.drain_s = 28
     for value in ("old", "new"):
@@ -171,7 +173,7 @@ def test_large_import_succeeds_although_records_of_its_first_rollouts_are_delete
 
 
 @pytest.mark.long
-def test_every_manager_reports_an_invalid_certificate_until_a_wrong_clock_is_corrected(prepare):
+def test_every_manager_reports_an_invalid_certificate_while_a_nodes_clock_is_wrong(prepare):
     trial = prepare("rotate certificate unchecked", managers=3)
 
     def count_reports():
@@ -198,7 +200,7 @@ def test_status_check_fails_for_a_locked_manager(prepare):
     assert trial.run(f"{line} --check").code == 1
 
 
-def test_advice_to_relabel_a_node_does_not_remove_another_services_files(prepare):
+def test_suggested_node_label_command_keeps_files_of_a_service_that_needs_the_old_label(prepare):
     trial = prepare("rotate none unchecked")
     trial.run_ok("node update n1 --label-add team=red")
     trial.run_ok("service update web --constraint node.labels.team==red")

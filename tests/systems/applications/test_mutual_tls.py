@@ -59,7 +59,9 @@ class Story:
         ]
 
     def find_unexpected_results(self, step):
-        """Wait for more requests; return the unexpected results since the last call."""
+        """Wait for two more requests per client; return each client's errors and wrongly accepted
+        or refused requests since the last call.
+        """
         enough = {client: len(client.read_results()) + 2 for client in self.clients}
         wait_until(
             lambda: all(len(client.read_results()) >= count for client, count in enough.items()),

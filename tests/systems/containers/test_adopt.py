@@ -247,7 +247,7 @@ services:
 """
 
 
-def test_adopted_compose_project_can_log_in_after_merging_secrets_and_updating_an_image(machine):
+def test_migrated_containers_still_log_in_after_secrets_are_merged_and_an_image_is_updated(machine):
     def await_logins(name, count):
         def have_logged_in():
             logs = (machine.ok(f"docker logs wiki-{service}-1") for service in ("web", "job"))
@@ -286,7 +286,7 @@ def test_adopted_compose_project_can_log_in_after_merging_secrets_and_updating_a
 
 
 @pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])
-def test_migrated_service_in_a_compose_profile_cannot_start_without_its_override_file(compose):
+def test_migrated_optional_compose_service_cannot_start_without_the_compose_override_file(compose):
     program = str(TOOLS.resolve() / compose) if "/" in compose else compose
     job = {"image": os.environ["BASE_IMAGE"], "command": "true", "network_mode": "none"}
     text = json.dumps({"services": {"job": {**job, "profiles": ["rare"]}}})

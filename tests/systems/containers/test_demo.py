@@ -37,7 +37,7 @@ def test_demo_resumes_after_an_interruption_and_recovers_after_a_power_cut() -> 
     assert tutorial.read_advice() == [DEMO]
 
 
-def test_lab_prints_working_advice_after_compose_restart_and_stop() -> None:
+def test_restarted_compose_lab_prints_unlock_commands_only_for_its_locked_managers() -> None:
     def advice_after(script: str) -> list[str]:
         ok(script, directory=LAB)
         return tutorial.read_advice()
@@ -62,7 +62,7 @@ def test_lab_prints_working_advice_after_compose_restart_and_stop() -> None:
     wait_for_managers()
 
 
-def test_commands_suggested_by_a_locked_lab_unlock_or_recreate_it() -> None:
+def test_locked_lab_prints_working_commands_for_unlocking_or_recreating_it() -> None:
     tutorial.start_without_demo()
     save, _ = tutorial.read_advice()
     restart = "docker compose down; docker compose up -d"

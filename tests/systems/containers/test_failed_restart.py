@@ -33,10 +33,10 @@ def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(mach
 
 
 def assert_views_agree_after_an_urgent_rotation(machine, name):
-    """Check that the exit code, `service ps`, `service ls` and `status` all report a crash.
+    """Crash a container by rotating its secret with no grace period. Assert that the exit code,
+    `service ps`, `service ls` and `status` all report the crash.
 
-    The case is an urgent rotation that crashes a program with no health check.
-    `harness.clusters.verdicts` defines it; here it runs in real Docker.
+    This repeats a simulated case of `harness.clusters.verdicts` in real Docker.
     """
     done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
     wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")

@@ -85,7 +85,7 @@ def test_stopping_the_cluster_starts_a_separate_unprivileged_placeholder_volume_
 
 
 @pytest.mark.threat("T-220")
-def test_no_container_starts_with_an_empty_volume_while_the_cluster_is_stopped():
+def test_container_with_a_secret_volume_cannot_start_while_the_cluster_is_stopped():
     with expect_no_retry():
         for volume in ("app", "unused"):
             run_in_cluster_dir(f"docker volume inspect {volume}")
@@ -125,7 +125,7 @@ def test_killed_agent_slows_down_docker_until_the_cluster_is_stopped_properly():
 
 
 @pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
-def test_container_would_start_without_its_secret_if_placeholder_plugin_hid_its_volume():
+def test_container_would_start_without_secrets_if_the_plugin_denied_that_its_volume_exists():
     list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
     assert try_in_cluster_dir(list_files).returncode != 0
     run_in_cluster_dir(f"docker kill --signal HUP {STAND_IN}")
@@ -137,7 +137,7 @@ def test_container_would_start_without_its_secret_if_placeholder_plugin_hid_its_
 
 
 @pytest.mark.parametrize("remedy", [START, "./small-cluster stop"])
-def test_start_and_stop_both_unblock_docker_when_the_agent_is_paused(remedy):
+def test_starting_or_stopping_the_cluster_unblocks_docker_if_the_agent_container_is_paused(remedy):
     run_in_cluster_dir(f"docker pause {find_container('agent', CLUSTER)}", remedy)
     with expect_no_retry():
         assert "app" in run_in_cluster_dir("timeout 50 docker volume ls --quiet").split()

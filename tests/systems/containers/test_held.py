@@ -125,7 +125,7 @@ def test_docker_restart_policy_cannot_restart_a_container_whose_secrets_were_wip
     wait_until(lambda: list_starts(shop, "db") == [*before, "[hunter2]"], "its start")
 
 
-def test_agent_without_docker_socket_suggests_docker_compose_up(shop):
+def test_agent_without_docker_access_tells_the_user_how_to_start_waiting_containers(shop):
     shop.stop_agent()
     shop.start_agent(flags=())
     wait_until(lambda: "`docker compose up -d`" in read_findings(shop), "the warning")

@@ -83,7 +83,7 @@ def test_uninstall_leaves_no_secret_mount_and_does_not_slow_down_docker(host):
     assert_only_neighbours_remain(host, "data")
 
 
-def test_setup_remove_points_to_working_docker_cleanup_steps(host):
+def test_uninstalling_the_agent_refers_to_working_instructions_for_cleaning_up_docker(host):
     assert "install.md#uninstall" in host.ok("sudo strongroom setup --remove --dry-run 2>&1")
     assert CURE.replace("#", ".md#") in host.ok("sudo strongroom setup --remove 2>&1")
     list_containers, *commands = read_page_commands(CURE)
@@ -94,7 +94,7 @@ def test_setup_remove_points_to_working_docker_cleanup_steps(host):
     assert_only_neighbours_remain(host, "data")
 
 
-def test_cleanup_removes_a_stale_plugin_socket_but_keeps_a_local_volume_with_a_reused_name(host):
+def test_documented_docker_cleanup_keeps_a_local_volume_named_like_a_former_secret_volume(host):
     host.ok(f"{CREATE_VOLUME} reused && docker rm -f app")
     # Up to 0.7.0, the unit left its socket behind, as a killed agent in a container does.
     socket = "/run/docker/plugins/strongroom.sock"

@@ -94,7 +94,7 @@ def test_restarted_mock_external_api_refuses_calls_until_its_credential_is_rotat
     lab.wait_until("it accepts", lambda: sum(lab.usage()["accepted"]) > 0)
 
 
-def test_bootstrap_started_again_changes_nothing(lab: ContainerLab) -> None:
+def test_rerunning_the_bootstrap_container_leaves_the_cluster_unchanged(lab: ContainerLab) -> None:
     cluster, managers = lab.status()["cluster_id"], lab.status()["managers"]
     lab.engine.run("docker", "start", "--attach", lab.engine.container("bootstrap"))
     assert lab.engine.inspect("bootstrap")["State"]["ExitCode"] == 0

@@ -162,7 +162,7 @@ def enter(terminal: Terminal, line: str, prompt: str) -> str:
 
 
 @pytest.mark.threat("T-129")
-def test_readme_lab_command_runs_an_exercise_and_a_dev_cluster_with_a_local_only_web_page(
+def test_lab_container_started_as_in_the_readme_runs_an_exercise_and_a_dev_cluster(
     tmp_path: Path,
 ):
     demo, command = re.findall(

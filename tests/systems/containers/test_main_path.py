@@ -152,8 +152,8 @@ def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Sti
 
 
 def test_unlock_key_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> None:
-    """The caller must be able to read a key file that its owner cannot reach. The test user has no
-    group that would allow that, so the command runs as root.
+    """The key file is in a directory that its owner cannot enter. The test runs `small-cluster
+    start` as root, because the caller must still be able to read the file.
     """
     ok(
         f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",
@@ -205,7 +205,7 @@ def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: 
     stick.plug_in()
 
 
-def test_automatic_unlock_survives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) -> None:
+def test_automatic_unlock_stays_enabled_after_upgrading_and_restarting_the_cluster(stick: Stick):
     def read_images() -> set[str]:
         containers = " ".join(find_container(service, CLUSTER) for service in ("m1", "unlocker"))
         return set(ok(f"docker inspect --format '{{{{.Image}}}}' {containers}").split())
@@ -227,7 +227,7 @@ def test_status_reports_an_outdated_unlock_key_file_until_auto_unlock_is_set_up_
     assert "unlock_key_invalid" not in maintain(status)
 
 
-def test_setting_the_unlock_method_to_person_turns_automatic_unlock_off(stick: Stick) -> None:
+def test_switching_to_manual_unlock_leaves_the_manager_locked_after_a_reboot(stick: Stick) -> None:
     maintain(f"{START} --unlock person; {START}")
     assert read_method() == "operator"
     DockerHost().power_cut()

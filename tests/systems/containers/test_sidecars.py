@@ -127,7 +127,7 @@ def test_each_sidecar_restarts_once_after_the_containers_whose_namespaces_it_sha
     site.assert_starts(**dict.fromkeys(site.ports, 2))
 
 
-def test_containers_whose_namespaces_survive_are_not_restarted(site):
+def test_rotation_does_not_restart_a_sidecar_whose_shared_namespaces_stay_intact(site):
     site.start(
         owner="--ipc shareable",
         guest=f"{VOLUME} --network container:owner --ipc container:owner",
@@ -188,9 +188,9 @@ def test_sidecar_restarts_again_when_its_main_container_crashes(site):
     assert site.reaches("client", "vpn")
 
 
-def test_container_awaiting_a_secret_and_its_sidecar_start_although_another_plugin_hangs(site):
-    """A dead plugin delays Docker by only 15 s, which a test would have to time. So this plugin
-    hangs instead, and any call to it blocks the start.
+def test_hanging_unrelated_docker_plugin_does_not_block_starting_a_container_and_sidecar(site):
+    """A call to a dead Docker plugin causes only a 15 s delay, which is hard to test for. The
+    test's plugin hangs instead, so any call to it would keep the containers from starting.
     """
     machine, path = site.machine, "/run/docker/plugins/dead.sock"
     site.start(

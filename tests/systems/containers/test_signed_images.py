@@ -106,7 +106,7 @@ def test_user_with_docker_access_can_bypass_the_signing_policy(site: DockerHost)
         assert site.ok(script) == "first"
 
 
-def test_tag_moved_to_an_unsigned_image_is_refused_until_it_is_moved_back(site: DockerHost) -> None:
+def test_container_cannot_start_while_its_image_tag_points_to_an_unsigned_image(site: DockerHost):
     (site.directory / "docker-compose.yml").write_text(COMPOSE)
     site.ok(f"docker tag good shop; {UP}; docker tag bad shop")
     assert site.run("strongroom image check shop --service web").returncode == 1
@@ -168,7 +168,9 @@ def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) ->
     site.ok("docker rm -f job")
 
 
-def test_secret_volume_survives_removal_of_the_images_signer_and_a_backup_restore(site: DockerHost):
+def test_running_container_keeps_its_secret_after_a_restore_loses_its_images_signature(
+    site: DockerHost,
+):
     site.ok("strongroom team update release --no-member alice")
     site.ok("printf second | strongroom secret rotate key -")
     assert read_file(site, "web") == "second"

@@ -92,7 +92,7 @@ def assert_nothing_is_left(before, printed):
     assert "no small cluster" in run_in_cluster_dir(UNINSTALL)
 
 
-def test_migrated_project_returns_to_plain_compose_and_keeps_its_rotated_password():
+def test_compose_project_keeps_its_rotated_password_after_strongroom_is_uninstalled():
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     shop = Shop(LAB)
     (hook,) = re.findall(r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks"))
@@ -132,7 +132,7 @@ def test_migrated_project_returns_to_plain_compose_and_keeps_its_rotated_passwor
 
 
 @pytest.mark.threat("T-221")
-def test_uninstall_refuses_volumes_in_use_asks_for_confirmation_and_can_be_resumed():
+def test_uninstall_requires_unused_volumes_and_confirmation_and_resumes_after_a_kill():
     ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")
@@ -198,7 +198,7 @@ def test_uninstall_finishes_after_every_container_and_image_was_removed():
     assert_nothing_is_left(before, run_in_cluster_dir(UNINSTALL))
 
 
-def test_uninstall_keeps_other_cli_contexts_and_a_lab_with_the_same_compose_project_name():
+def test_uninstall_keeps_the_compose_lab_and_saved_connections_to_other_clusters():
     guest.install_cluster(flags="")
     run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
     assert (

@@ -159,7 +159,7 @@ def test_upgrade_from_the_newest_release_installs_the_current_version(upgraded: 
     assert upgraded.type("strongroom --version").split() == ["strongroom", __version__]
 
 
-def test_second_rotation_succeeds_right_after_the_first(shop: Shop) -> None:
+def test_database_password_can_be_rotated_twice_in_a_row(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
@@ -177,7 +177,7 @@ def test_database_user_of_a_rotation_hook_can_be_replaced_as_the_changelog_descr
     rotate_by_hook(shop)
 
 
-def test_second_rotation_hook_with_the_same_password_file_name_is_refused(shop: Shop) -> None:
+def test_installing_a_rotation_hook_refuses_to_overwrite_another_hooks_password_file(shop: Shop):
     shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
     refusal = shop.refused(
         read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"),
@@ -263,7 +263,7 @@ def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop
 
 
 @pytest.mark.usefixtures("unattended")
-def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop: Shop) -> None:
+def test_node_keeps_its_newer_secrets_when_a_backup_is_restored_with_the_recovery_key(shop: Shop):
     back_up(shop)
     shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
     with shop.expect_no_disruption():
@@ -286,7 +286,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop:
 
 
 @pytest.mark.usefixtures("unattended")
-def test_restore_without_agent_data_lists_containers_that_lost_their_files(shop: Shop) -> None:
+def test_restore_after_deleting_all_cluster_volumes_lists_containers_that_lost_secrets(shop: Shop):
     back_up(shop)
     shop.run_in_cluster_dir("./small-cluster compose down --volumes")
     printed = shop.run_in_cluster_dir(read_section_commands("small-cluster#restore")[0])

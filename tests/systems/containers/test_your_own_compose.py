@@ -68,7 +68,7 @@ def expect_refusal(script: str) -> str:
 
 
 @pytest.mark.threat("T-127")
-def test_start_refuses_a_bad_key_path_before_creating_a_cluster() -> None:
+def test_small_cluster_is_not_created_if_the_unlock_key_path_is_unsafe_or_unwritable() -> None:
     prepare_user()
     ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
     for place, reason in (
@@ -127,7 +127,7 @@ def test_unprivileged_container_can_read_its_secret() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_agent_trust_command_needs_no_restart_and_keeps_secrets_readable() -> None:
+def test_replacing_a_nodes_key_needs_no_agent_restart_and_keeps_secrets_readable() -> None:
     agent, old = find_container("agent", CLUSTER), run_in_container("web", f"cat {SECRET}")
     started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
     before = ok(started)
@@ -165,7 +165,7 @@ def test_removing_a_service_deletes_its_secret_file_from_a_running_container() -
 
 
 @pytest.mark.usefixtures("example")
-def test_removing_a_second_project_deletes_only_its_own_volumes() -> None:
+def test_removing_one_compose_project_keeps_the_secret_volumes_of_another() -> None:
     other = "docker compose -p other"
     ok(f"{other} up -d --no-deps db\n")
     assert run_on_host(f"{other} exec -T db cat {SECRET}\n").stdout == run_in_container(
@@ -355,7 +355,7 @@ def test_compose_adopt_via_cli_wrapper_reads_shell_variables_and_an_external_env
 
 
 @pytest.mark.usefixtures("example")
-def test_small_cluster_script_reads_the_same_compose_override_from_either_install_path() -> None:
+def test_small_cluster_script_reads_the_same_compose_override_by_whichever_path_it_is_run() -> None:
     override = LAB / EXAMPLE / "strongroom.override.yml"
     override.write_text('services: {m1: {volumes: ["./hooks:/hooks/${DB_IMAGE}"]}}')
     direct = f"docker compose -p {CLUSTER} -f strongroom.yml"
@@ -453,7 +453,7 @@ def assert_start_repairs(value: str) -> None:
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_small_cluster_start_repairs_its_manager_container_after_the_0_3_0_lab_replaced_it():
+def test_small_cluster_recovers_after_lab_of_release_0_3_0_overwrote_its_manager_container():
     manager = find_container("m1", SHARED)
     ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
     assert find_container("m1", SHARED) not in {manager, ""}
@@ -462,14 +462,14 @@ def test_small_cluster_start_repairs_its_manager_container_after_the_0_3_0_lab_r
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_small_cluster_start_repairs_its_manager_container_after_the_lab_replaced_it() -> None:
+def test_small_cluster_recovers_after_the_compose_lab_overwrote_its_manager_container() -> None:
     tutorial.follow_section("start-without-the-demo")
     assert ok(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
     assert_start_repairs("repaired")
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_store_of_0_3_0_survives_removal_of_a_lab_with_the_same_project_name() -> None:
+def test_cluster_from_release_0_3_0_survives_removing_a_lab_in_the_same_compose_project() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
     ok("./small-cluster compose stop agent")
     tutorial.follow_section("clean-up")
@@ -509,8 +509,10 @@ def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_cluster_started_by_plain_compose_can_save_its_key_and_use_a_host_agent() -> None:
-    """The cluster is started with the commands that release 0.2.0 documented."""
+def test_cluster_started_with_docker_compose_up_can_switch_to_an_agent_on_the_host() -> None:
+    """Release 0.2.0 told users to start the cluster with `docker compose up`. The `small-cluster`
+    script must take over such a cluster, and save its unlock key to a file.
+    """
     remove_cluster()
     KEY.unlink()
     compose = "docker compose -p strongroom -f strongroom.yml"

@@ -1,7 +1,7 @@
-"""Deletes features in a copy of the checkout, and checks types and secret delivery there.
+"""Deletes optional features in a copy of the checkout, then runs mypy and a delivery test there.
 
-The argument is a feature's name, which deletes that feature and its dependents, or `all`. The case
-`planted` also makes the core import a deleted feature, so both checks must fail. Needs root.
+The argument is `all`, or the name of a feature to delete with its dependents. The argument
+`planted` adds an import of a deleted feature, to prove that both checks can fail. Needs root.
 """
 
 import argparse

@@ -186,7 +186,7 @@ def test_rotation_restarts_each_container_that_mounts_the_secret_volume_once(sit
         assert_listed(site)
 
 
-def test_sidecar_with_its_own_secret_volume_works_after_it_and_its_main_container_restart(site):
+def test_rotation_reaches_both_a_container_and_a_sidecar_that_has_its_own_secret_volume(site):
     sidecar = {"volumes": ["second:/run/secrets"], "pid": "service:app"}
     start_project(site, {"app": USERS["app"], "sidecar": sidecar}, RESTART)
     rotate(site, "second")
@@ -207,7 +207,7 @@ def test_failed_container_start_fails_the_rotation_and_shows_in_status(site):
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding", 60)
 
 
-def test_pending_restart_survives_agent_restarts_and_skips_stopped_containers(site):
+def test_restarted_agent_retries_failed_restarts_of_containers_that_are_still_running(site):
     restart_agent(site, ("--engine-socket", "/run/late.sock"))
     names = ("app", "stopped", "crashed", "by-hand")
     start_project(site, dict.fromkeys(names, USERS["app"]), RESTART)
@@ -249,7 +249,9 @@ def test_status_warns_that_certificate_renewals_restart_a_container(site):
 
 
 @pytest.mark.parametrize("afterwards", ["", "up -d --force-recreate", "down"])
-def test_status_suggests_a_fix_for_a_local_volume_that_shadows_a_secret_volume(site, afterwards):
+def test_status_suggests_a_fix_if_a_local_docker_volume_took_the_name_of_a_secret_volume(
+    site, afterwards
+):
     def assert_fails(command, error):
         done = site.run(command)
         assert done.returncode > 0, done
@@ -282,7 +284,9 @@ def test_status_suggests_a_fix_for_a_local_volume_that_shadows_a_secret_volume(s
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding")
 
 
-def test_documented_systemd_unit_starts_the_project_once_the_agent_is_back(site, tmp_path):
+def test_documented_systemd_unit_retries_starting_a_compose_project_until_the_agent_is_up(
+    site, tmp_path
+):
     """In this test setup systemd runs outside the Docker host, so the unit runs its command through
     the helper `on-host`.
     """

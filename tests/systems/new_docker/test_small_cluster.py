@@ -77,7 +77,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("flags", ["", "--unlock file"])
-def test_repeated_start_recreates_no_container(flags):
+def test_starting_a_running_cluster_again_recreates_no_container(flags):
     before = type_in("docker ps --all --format '{{.Names}} {{.ID}}'")
     printed = type_in(f"{START} {flags}")
     assert type_in("docker ps --all --format '{{.Names}} {{.ID}}'") == before, printed
@@ -153,7 +153,7 @@ def test_usb_stick_inserted_after_boot_unlocks_the_manager():
     wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
 
 
-def test_restored_cluster_is_not_reported_ready_until_the_node_is_admitted():
+def test_restored_cluster_is_not_reported_ready_until_an_admin_readmits_its_node():
     type_in("strongroom backup create /mnt/backups")
     for command in (f"small-cluster restore --key {KEY} --replace /mnt/backups/*", START):
         printed = type_in(command)
@@ -163,14 +163,14 @@ def test_restored_cluster_is_not_reported_ready_until_the_node_is_admitted():
     assert "small-cluster: ready" in type_in(START)
 
 
-def test_start_picks_up_a_rotated_unlock_key_in_the_same_file():
+def test_rerunning_the_start_command_makes_auto_unlock_use_a_replaced_key_file():
     status = "strongroom status --format json || true"
     type_in(f"strongroom key unlock rotate first --output {KEY}.new", f"mv {KEY}.new {KEY}")
     assert "unlock_key_invalid" in type_in(status)
     assert "unlock_key_invalid" not in type_in(f"{START} --unlock file", status)
 
 
-def test_unlock_key_outside_the_removable_media_directory_works_with_a_warning():
+def test_auto_unlock_warns_if_the_key_path_makes_it_mount_the_whole_run_directory():
     place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
     ok(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")

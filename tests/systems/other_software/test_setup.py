@@ -80,7 +80,7 @@ def test_setup_refuses_bad_flags_or_environment_without_changing_files(machine):
     assert list_files(machine) == before
 
 
-def test_running_setup_twice_with_or_without_the_remove_flag_changes_nothing_more(machine):
+def test_installing_and_uninstalling_with_setup_are_both_idempotent(machine):
     def read_installation():
         places = "/etc /opt /usr/local /root ~/.config/strongroom/contexts"
         return machine.ok(
@@ -98,7 +98,7 @@ def test_running_setup_twice_with_or_without_the_remove_flag_changes_nothing_mor
 
 
 @pytest.mark.threat("T-190")
-def test_secret_on_a_single_machine_survives_reboots_and_setup_with_the_remove_flag(machine):
+def test_secret_on_a_single_machine_survives_reboots_and_reinstallation(machine):
     setup, verify, *commands, unlock = (
         command
         for command in read_page_commands("install#one-machine")
@@ -149,7 +149,7 @@ def test_secret_on_a_single_machine_survives_reboots_and_setup_with_the_remove_f
     assert machine.run("getent passwd strongroom || getent group strongroom").returncode == 2
 
 
-def test_rerunning_setup_upgrades_and_changes_the_unlock_method(machine):
+def test_rerunning_setup_can_install_a_new_release_or_change_the_unlock_method(machine):
     machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
     machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
     machine.ok("test ! -L /usr/local/bin/strongroom && mv key moved.key")
@@ -264,7 +264,7 @@ def test_restored_machine_gets_a_lost_nodes_secrets_only_with_the_replace_node_f
         wait_for_file(new)
 
 
-def test_undoing_replacement_of_the_wrong_node_deletes_the_secret_files_meant_for_it(venv):
+def test_machine_that_replaced_the_wrong_node_can_switch_and_delete_that_nodes_secrets(venv):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         m1.ok("strongroom token create --role worker --output token")
@@ -364,7 +364,7 @@ def test_library_update_restarts_a_manager_only_if_it_can_unlock_itself(machine)
         wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
 
 
-def test_setup_advice_works_with_a_restricted_sudo_path_and_a_new_address(venv):
+def test_commands_suggested_by_setup_work_after_the_managers_ip_address_changes(venv):
     with boot_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
         m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
         (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))

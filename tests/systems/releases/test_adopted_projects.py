@@ -167,7 +167,7 @@ services:
 """
 
 
-def test_duplicate_secrets_from_0_3_0_keep_their_names_until_merged(shop):
+def test_compose_adopt_keeps_duplicate_secrets_from_release_0_3_0_until_told_to_merge_them(shop):
     (shop.directory / "compose.yaml").write_text(SPLIT)
     moved = [row["secrets"] for row in shop.adopt(V3, "--apply")["moved"]]
     shop.edit("compose.override.yaml", '  "web":\n', '  "web":  # mine\n')
@@ -199,7 +199,7 @@ services:
 """
 
 
-def test_adopt_rewrites_or_reports_unsafe_shell_commands_from_0_3_0(shop):
+def test_compose_adopt_fixes_or_reports_unsafe_shell_commands_written_by_release_0_3_0(shop):
     (shop.directory / "compose.yaml").write_text(SCRIPTED)
     (shop.directory / ".env").write_text("TOKEN=first-value")
     shop.adopt(V3, "--apply")
@@ -310,7 +310,7 @@ services:
 """
 
 
-def test_duplicate_secrets_from_0_5_0_are_merged_only_by_the_suggested_flags(shop):
+def test_compose_adopt_suggests_flags_that_merge_duplicate_secrets_from_release_0_5_0(shop):
     (shop.directory / "compose.yaml").write_text(SHARED_FILE)
     url = "postgres://postgres:{}@db/shop\n"
     env = f"POSTGRES_PASSWORD=first-one\nDATABASE_URL={url.format('first-one')}"

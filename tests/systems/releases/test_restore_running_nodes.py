@@ -10,7 +10,7 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("release", [V1, V2], ids=str)
-def test_old_agent_gets_no_updates_until_all_secret_versions_lost_in_a_restore_are_resolved(
+def test_old_agent_gets_no_updates_while_it_has_secrets_that_the_restored_backup_lacks(
     release: Release,
 ):
     with empty_cluster() as cluster:
@@ -43,7 +43,7 @@ def test_old_agent_gets_no_updates_until_all_secret_versions_lost_in_a_restore_a
         assert agent.read("late", "key") == b"\xff only here"
 
 
-def test_agent_of_0_3_0_keeps_a_secret_version_the_backup_lacks_while_other_files_update() -> None:
+def test_agent_of_release_0_3_0_gets_updates_but_keeps_a_secret_newer_than_restored_backup():
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V3)

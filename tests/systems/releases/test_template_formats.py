@@ -32,7 +32,7 @@ def test_template_filter_unknown_to_an_old_agent_fails_only_the_service_that_use
         assert node.read("app", "env") == b"A='two' # shell"
 
 
-def test_template_with_field_filter_needs_a_new_agent_but_not_a_new_manager() -> None:
+def test_template_that_extracts_a_json_field_needs_a_new_agent_but_not_a_new_manager() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, V3, NEW)
         new, old, admin = site.add_agent(NEW), site.add_agent(V3, "n2"), site.admin

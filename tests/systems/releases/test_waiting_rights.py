@@ -86,7 +86,9 @@ def restore_newest(site: ReleaseCluster, release: Release) -> None:
         pytest.param((V4,), id="0.4.0"),
     ],
 )
-def test_restored_access_rights_stay_suspended_under_every_release(releases: tuple[Release, ...]):
+def test_access_rights_suspended_by_a_restore_stay_suspended_after_a_downgrade_or_upgrade(
+    releases: tuple[Release, ...],
+):
     with empty_cluster() as cluster:
         site = create_rights(cluster)
         admin, (manager,) = site.admin, cluster.managers

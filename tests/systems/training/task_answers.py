@@ -443,7 +443,9 @@ WALKS = (
 def run_walk(
     place: LabSandbox, chosen: Walk, variant: int, engine: str, *, wait_s: int = 0
 ) -> list[str]:
-    """Start an exercise, wait `wait_s`, enter its answers, and return unexpected results."""
+    """Start an exercise, wait `wait_s` seconds, and enter the sample answers of `chosen`. Return a
+    message for each failed command, wrong grade or leftover of the lab.
+    """
     answers = [(f"sleep {wait_s}", "Not solved yet:"), *chosen.answers]
     script = ""
     for typed, _ in answers:

@@ -116,7 +116,7 @@ def tab(tmp_path: Path) -> Iterator[Tab]:
         yield opened
 
 
-def test_offline_student_gets_no_solution_and_result_is_uploaded_later(room: Room) -> None:
+def test_result_of_an_exercise_solved_offline_reaches_the_trainer_after_reconnecting(room: Room):
     task = task_named("leaked-password")
     with room.start_board("--no-solutions") as printed:
         assert "type your own name" in room.join(printed, "NAME").stderr

@@ -43,7 +43,7 @@ def student(programs: Path) -> Iterator[Account]:
 
 
 @pytest.mark.needs_root
-def test_students_setup_check_reports_four_results_as_ok(student: Account) -> None:
+def test_documented_check_of_a_students_machine_passes_without_root(student: Account) -> None:
     _load, check = read_page_commands("teach-a-class#the-students-check")
     done = student.lab(*check.partition(" strongroom lab ")[2].split())
     assert done.returncode == DONE, done.stdout + done.stderr
@@ -52,7 +52,7 @@ def test_students_setup_check_reports_four_results_as_ok(student: Account) -> No
 
 
 @pytest.mark.needs_root
-def test_unprivileged_tour_covers_every_topic_without_claiming_that_services_are_isolated(
+def test_tour_without_root_covers_every_topic_but_does_not_claim_to_isolate_services(
     student: Account,
 ):
     with student.take_tour() as (lab, seen):
@@ -67,7 +67,7 @@ def test_unprivileged_tour_covers_every_topic_without_claiming_that_services_are
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("name", list_exercises(FIVE_IDEAS))
-def test_exercise_is_solvable_without_root_and_warns_of_missing_isolation(student, name) -> None:
+def test_exercise_is_solvable_without_root_and_warns_that_services_are_not_isolated(student, name):
     done = student.lab("task", name, typed=f"check\n{task_named(name).solution}")
     assert done.returncode == DONE, done.stdout + done.stderr
     assert done.stdout.count("Not solved yet") == 1
@@ -77,7 +77,7 @@ def test_exercise_is_solvable_without_root_and_warns_of_missing_isolation(studen
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("rights", ["root", "ordinary", "no user namespaces"])
-def test_command_suggested_after_the_env_import_exercise_works_for_any_secret_file_name(
+def test_command_suggested_after_the_env_import_exercise_lists_the_delivered_secret_file(
     programs, rights
 ):
     (command,) = re.findall(r"`(.*?)`", " ".join(task_named("move-it").lesson.split()))

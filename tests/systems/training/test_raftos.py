@@ -50,7 +50,9 @@ def test_raftos_lab_passes_if_partition_and_vote_experiments_end_as_predicted() 
         ("after", "etcd", "False"),
     ],
 )
-def test_unexpected_partition_result_fails_the_lab(row: str, kind: str, seen: str) -> None:
+def test_raftos_lab_fails_if_the_partition_experiment_contradicts_its_prediction(
+    row: str, kind: str, seen: str
+):
     narrator = Narrator(io.StringIO())
     judge_split(narrator, SPLIT | {row: SPLIT[row] | {kind: seen}})
     assert narrator.exit_code == 1
@@ -60,7 +62,9 @@ def test_unexpected_partition_result_fails_the_lab(row: str, kind: str, seen: st
     ("row", "kind", "seen"),
     [("before", "raftos", "2"), ("after", "raftos", "1"), ("after", "etcd", "2")],
 )
-def test_unexpected_vote_count_fails_the_lab(row: str, kind: str, seen: str) -> None:
+def test_raftos_lab_fails_if_the_voting_experiment_contradicts_its_prediction(
+    row: str, kind: str, seen: str
+):
     narrator = Narrator(io.StringIO())
     judge_votes(narrator, VOTES | {row: VOTES[row] | {kind: seen}})
     assert narrator.exit_code == 1

@@ -121,8 +121,8 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
 def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(
     place: LabSandbox, kind, engine
 ):
-    """To be sure that background jobs have run, the test waits for a task placement, a rollout and
-    a rotation.
+    """To be sure that the manager's background jobs have run, the test creates a service and
+    rotates its secret before solving the exercise.
     """
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
@@ -213,7 +213,7 @@ def test_hints_skip_the_steps_that_are_done(place: LabSandbox) -> None:
     assert after.startswith("\nNo step needs a hint")
 
 
-def test_exercise_check_reports_an_unrevoked_key_only_once(place: LabSandbox) -> None:
+def test_exercise_feedback_says_only_once_that_the_leaked_key_still_works(place: LabSandbox):
     output = run_task(place.command("task", "in-the-log"), "").stdout
     assert " ".join(output.split()).count("still accepts") == 1, output
 
@@ -225,7 +225,7 @@ def test_leaving_an_unsolved_exercise_exits_with_1(place: LabSandbox) -> None:
 
 
 @pytest.mark.parametrize(("more", "code"), [("", SOLVED), ("echo guess >> found", UNSOLVED)])
-def test_scripted_exercise_is_graded_on_its_final_state(
+def test_exercise_fed_from_a_script_is_graded_after_the_scripts_last_command(
     place: LabSandbox, more: str, code: int
 ) -> None:
     done = run_task(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")

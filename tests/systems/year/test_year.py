@@ -55,8 +55,9 @@ def a_restart_of_the_agents(owner):
 
 
 def a_rotation_by_hook(owner):
-    """Rotate the database password. The test rotates it again after each simulated event, so this
-    event covers two rotations in a row.
+    """Rotate the database password through its rotation hook.
+
+    The caller rotates it again after every simulated event, so this tests two rotations in a row.
     """
     owner.type(owner.desk, read_page_commands("hooks#use-a-hook")[2])
 

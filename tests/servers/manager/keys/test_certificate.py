@@ -61,7 +61,7 @@ async def test_recent_certificate_is_not_renewed(cluster: InitialisedCluster) ->
     assert get_served_context(certificate.api_context) is before
 
 
-async def test_certificate_is_renewed_in_time_and_served_at_once(
+async def test_manager_renews_its_certificate_before_expiry_and_serves_the_new_one_at_once(
     cluster: InitialisedCluster,
 ) -> None:
     certificate = build_certificate(cluster)
@@ -102,7 +102,9 @@ async def test_expired_certificate_is_renewed_when_the_manager_starts(cluster: I
 async def test_manager_starts_with_its_existing_valid_certificate_if_the_store_is_unwritable(
     cluster: InitialisedCluster,
 ) -> None:
-    """If a failed renewal stopped the manager, an operator would have to unlock it again."""
+    """A manager tries to renew an ageing certificate at startup, which needs a write to the store.
+    If that failure stopped the manager, an operator would have to unlock it again.
+    """
     cluster.clock.advance(timedelta(days=80))
     await cluster.store.close()
     certificate = build_certificate(cluster)
@@ -126,7 +128,7 @@ async def test_renewed_certificate_is_not_used_if_it_cannot_be_recorded_in_the_s
     assert contents.tls_certificate_chain == cluster.founding.contents.tls_certificate_chain
 
 
-async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
+async def test_certificate_dated_in_the_future_is_replaced_once_the_clock_is_set_back(
     cluster: InitialisedCluster,
 ) -> None:
     cluster.clock.jump(cluster.clock.now() - timedelta(days=2))
@@ -140,10 +142,12 @@ async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
     assert leaf.not_valid_before_utc <= cluster.clock.now()
 
 
-async def test_not_yet_valid_certificate_does_not_block_next_renewal(
+async def test_certificate_renewal_that_failed_on_a_fast_clock_succeeds_once_it_is_corrected(
     cluster: InitialisedCluster,
 ) -> None:
-    """TLS uses the real time, so it rejects a certificate issued by a clock that is ahead."""
+    """A manager whose clock is ahead issues itself a certificate that TLS rejects as not yet valid.
+    That certificate must not block the next renewal.
+    """
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     before = get_served_context(certificate.api_context)
@@ -220,7 +224,9 @@ async def end_rotation_step(cluster: InitialisedCluster) -> None:
 async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(
     cluster: InitialisedCluster,
 ) -> None:
-    """The manager also stops trusting the old CA, which ends the connections that rely on it."""
+    """By the end of a CA rotation, the manager must trust only the new CA, so that connections that
+    rely on the old CA are closed.
+    """
     certificate, trusted = build_certificate(cluster), []
     certificate.on_distrust = trusted.append
     await certificate.ensure_fresh()

@@ -123,9 +123,10 @@ def assert_replaced(manager: Manager, key: UnlockKey) -> None:
 async def test_every_manager_gets_new_root_key_before_it_is_used(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The rotation waits for an offline manager.
+    """A root key rotation waits for offline managers, so that none misses the new key.
 
-    Earlier backups and audit exports still open, and a manager that joins gets the new key.
+    The test also checks that earlier backups and audit exports stay readable, and that a manager
+    that joins afterwards gets the new key.
     """
     lab = BackupLab(cluster, tmp_path)
     engine, key = cluster.started.engine, cluster.unlock_key
@@ -216,10 +217,12 @@ async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
         await create_and_open()
 
 
-async def test_rotation_generates_another_root_key_if_the_manager_with_the_new_key_is_lost(
+async def test_root_key_rotation_generates_another_key_if_the_only_copy_of_the_new_key_is_lost(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The rotation waits for offline and joining managers until they are removed."""
+    """The manager that generated the new root key goes offline before sharing it. The rotation
+    waits until that manager and a half-joined one are removed from the cluster.
+    """
     lab = BackupLab(cluster, tmp_path)
     seal = await add_manager(cluster, tmp_path, "m2")
     first = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
@@ -239,7 +242,7 @@ async def test_rotation_generates_another_root_key_if_the_manager_with_the_new_k
     assert cluster.store.root_key not in (lost, cluster.founding.contents.root_key)
 
 
-async def test_managers_saved_root_key_still_opens_the_store_during_back_to_back_rotations(
+async def test_root_key_saved_on_disk_opens_the_store_throughout_two_consecutive_key_rotations(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """Simulates a failed write: the seal file, which holds the manager's root key, is not updated
@@ -296,11 +299,11 @@ async def test_only_admins_and_the_local_root_user_may_rotate_the_root_key(
     assert {(entry.action, entry.allowed) for entry in refused} == {("root-key.rotate", False)}
 
 
-async def test_restored_manager_finishes_rotation_that_was_in_progress(
+async def test_restored_manager_finishes_a_root_key_rotation_that_began_before_the_backup(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The backup lacks the new root key of the unfinished rotation, which only the lost managers
-    had.
+    """A backup made during a root key rotation lacks the new key, so the restored manager must
+    finish the rotation without that key.
     """
     lab = BackupLab(cluster, tmp_path)
     await lab.add_secret("db")

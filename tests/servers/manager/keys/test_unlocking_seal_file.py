@@ -80,8 +80,8 @@ async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: Initialis
 async def test_unlock_key_from_before_an_upgrade_is_listed_under_a_default_name(
     cluster: InitialisedCluster,
 ) -> None:
-    """Release 0.1.0 kept no list of unlock keys, only a verifier. So the manager builds the list's
-    entry from the key with which it was unlocked.
+    """Release 0.1.0 had a single unlock key with no name. After an upgrade, the manager lists the
+    key that unlocked it under the name `first`.
     """
     (first,) = cluster.store.cluster.unlock_keys
     await set_unlock_keys(cluster.store)

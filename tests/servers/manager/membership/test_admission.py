@@ -94,7 +94,7 @@ async def test_join_reply_would_expose_the_root_key_if_it_were_not_encrypted(
 
 
 @pytest.mark.threat("T-23")
-async def test_replayed_join_request_gets_reply_encrypted_to_original_key(
+async def test_reply_to_a_replayed_join_request_is_encrypted_for_the_original_sender(
     cluster: InitialisedCluster,
 ) -> None:
     request = await build_join_request(cluster, hpke_keypair().public_key)

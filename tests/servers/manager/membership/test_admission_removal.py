@@ -89,10 +89,12 @@ async def three(tmp_path: Path, seed: int) -> AsyncIterator[ThreeMembers]:
             await store.close()
 
 
-async def test_removing_a_manager_removes_its_etcd_member_whether_dead_or_running(
+async def test_etcd_member_of_a_removed_manager_is_removed_whether_it_is_dead_or_running(
     three: ThreeMembers,
 ):
-    """A manager does not remove itself; another one does. An interrupted removal is finished."""
+    """A manager never removes its own etcd member, so a remaining manager must do it. The test also
+    covers a removal that a crash left half done.
+    """
     await three.members[2].kill()
     # The manager that removed this one's member crashed before it updated the record.
     await three.members[1].engine.campaign(f"{ALIVE_PREFIX}m2", "m2", 10.0)
@@ -112,7 +114,7 @@ async def test_removing_a_manager_removes_its_etcd_member_whether_dead_or_runnin
         await three.stores[0].barrier()
 
 
-async def test_removing_a_half_joined_manager_keeps_an_active_etcd_member_at_the_same_address(
+async def test_removing_a_manager_spares_the_etcd_member_of_another_manager_at_the_same_address(
     three: ThreeMembers,
 ) -> None:
     await three.write_record("given-up", ManagerState.REMOVING, three.address(3))

@@ -181,7 +181,7 @@ def test_repeating_a_completed_join_suggests_the_unlock_command(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("admitted", [False, True])
-def test_join_token_refusal_suggests_unlock_only_if_the_manager_was_accepted_earlier(
+def test_refused_join_suggests_the_unlock_command_only_if_the_manager_had_already_joined(
     tmp_path: Path, seed: int, admitted: bool
 ) -> None:
     """A manager may be killed after joining but before recording its success. The cluster then

@@ -101,7 +101,9 @@ def _sign(lab: BackupLab, statement: AuditStatement) -> bytes:
 
 
 def _build_statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
-    """Return a service for audit checkpoints that signs with the old manager's key."""
+    """Return an object that creates and verifies audit checkpoints, and signs with the key of the
+    manager from before the restore.
+    """
     requests, old_id = cases.requests, signer.founded.cases.manager_id
     return AuditStatements(
         AuditQuery(cases.requests),
@@ -333,7 +335,7 @@ async def test_audit_detects_missing_record_after_keys_are_replaced(
 
 
 @pytest.mark.threat("T-134")
-async def test_old_keys_verify_only_audit_data_from_before_backup(
+async def test_replaced_keys_are_trusted_only_for_audit_data_older_than_the_restored_backup(
     old: OldCluster, config: Config, tmp_path: Path
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
@@ -380,7 +382,7 @@ async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> li
 @pytest.mark.control(
     "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
 )
-async def test_stolen_key_could_forge_an_audit_checkpoint_if_old_keys_had_no_cutoff(
+async def test_stolen_key_could_forge_new_audit_checkpoints_if_replaced_keys_stayed_trusted(
     old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:

@@ -89,9 +89,11 @@ def _read_value(manager: Lifecycle) -> bytes:
 
 
 @pytest.mark.threat("T-52")
-async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: TwoManagers) -> None:
-    """Recovery gives the cluster a new incarnation id. A manager that returns later sees from this
-    id that the cluster was recovered without it.
+async def test_only_the_surviving_manager_serves_after_a_quorum_recovery(
+    two: TwoManagers,
+):
+    """Quorum recovery gives the cluster a new id. A manager that returns later sees from this id
+    that the cluster was recovered without it.
     """
     async with run_manager(two.survivor) as manager:
         await _unlock_alone(manager, two)
@@ -145,7 +147,7 @@ async def _wait_until_refused(second: StartedEngine) -> str:
         await asyncio.sleep(0.05)
 
 
-async def test_recovery_is_refused_once_lost_voter_returns(two: TwoManagers) -> None:
+async def test_quorum_recovery_is_refused_once_the_lost_etcd_member_is_back(two: TwoManagers):
     async with run_manager(two.survivor) as manager:
         second = await two.start_lost()
         try:
@@ -237,7 +239,7 @@ async def test_quorum_recovery_requires_confirmation_and_an_etcd_cluster(tmp_pat
 
 
 def _prepare_recovery(base: Path, *others: str) -> Recovery:
-    """Return a recovery that is ready to be committed."""
+    """Return a quorum recovery whose only remaining step is to switch to the recovered data."""
     config = replace(create_manager_config(base, "m1"), etcd=None)
     contents = SealFileContents(
         root_key=SecretBytes(b"k" * 32), engine_ca_certificate=b"", engine_ca_key=SecretBytes(b""),
@@ -263,7 +265,9 @@ async def _listen_as_members(count: int) -> AsyncIterator[list[str]]:
             server.close()
 
 
-async def test_recovery_stops_if_a_majority_came_back(tmp_path: Path) -> None:
+async def test_quorum_recovery_aborts_if_a_majority_of_voters_is_reachable_again(
+    tmp_path: Path,
+):
     async with _listen_as_members(2) as others:
         recovery = _prepare_recovery(tmp_path, *others)
         with pytest.raises(Conflict, match="answers again"):
@@ -272,8 +276,9 @@ async def test_recovery_stops_if_a_majority_came_back(tmp_path: Path) -> None:
     assert not recovery.place.given_up.exists()
 
 
-async def test_recovery_continues_if_only_one_voter_came_back(tmp_path: Path) -> None:
-    """One of three voters is not a majority."""
+async def test_quorum_recovery_continues_if_only_one_of_three_voters_is_reachable(
+    tmp_path: Path,
+):
     (gone,) = find_free_ports(1)
     async with _listen_as_members(1) as others:
         recovery = _prepare_recovery(tmp_path, *others, f"127.0.0.1:{gone}")
@@ -282,7 +287,7 @@ async def test_recovery_continues_if_only_one_voter_came_back(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("state", list(ManagerState))
-async def test_manager_that_is_being_removed_cannot_recover(
+async def test_manager_that_is_being_removed_cannot_run_a_quorum_recovery(
     tmp_path: Path, seed: int, state: ManagerState
 ) -> None:
     recovery = _prepare_recovery(tmp_path)
@@ -323,7 +328,7 @@ def _list_engine_files(place: RecoveryDirectory) -> set[str]:
     return {path.name for path in place.config.engine_dir.iterdir()}
 
 
-def test_changing_the_data_copied_for_a_recovery_leaves_the_original_intact(
+def test_quorum_recovery_works_on_an_independent_copy_of_the_etcd_data(
     place: RecoveryDirectory,
 ):
     place.begin()
@@ -332,7 +337,7 @@ def test_changing_the_data_copied_for_a_recovery_leaves_the_original_intact(
 
 
 @pytest.mark.parametrize("left", [("survivor",), ("survivor", "recovered"), ("recovered",)])
-def test_clean_up_deletes_uncommitted_recovery(
+def test_cleanup_deletes_the_files_of_an_unfinished_quorum_recovery(
     place: RecoveryDirectory, left: tuple[str, ...]
 ) -> None:
     for name in left:
@@ -358,7 +363,7 @@ def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("crash", range(5))
-def test_clean_up_finishes_committed_recovery_after_any_crash(
+def test_cleanup_completes_a_quorum_recovery_that_crashed_after_its_commit_point(
     place: RecoveryDirectory, crash: int
 ) -> None:
     """Cleanup also deletes an SQLite file left by a migration to etcd, because that file points to

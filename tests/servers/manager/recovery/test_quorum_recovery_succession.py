@@ -152,7 +152,9 @@ async def test_recovery_is_refused_if_another_manager_already_recovered(
     assert five.addresses[1] not in loss.unreachable
 
 
-async def test_recovery_is_allowed_if_reachable_peer_has_same_cluster_id(five: Peers) -> None:
+async def test_quorum_recovery_is_allowed_if_the_reachable_peer_is_in_the_same_etcd_cluster(
+    five: Peers,
+):
     await five.listen(five.addresses[1], OLD)
     loss = await inspect_loss(five.config(), five.build_engine())
     assert loss.own == five.addresses[0]
@@ -173,7 +175,9 @@ async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -
 
 
 async def test_manager_does_not_serve_while_local_etcd_is_unreachable(five: Peers) -> None:
-    """An unreachable local etcd is no error while the manager still waits for a quorum."""
+    """Before serving, a manager needs its own etcd to check that the cluster was not recovered
+    without it. Earlier, while it waits for a quorum, it tolerates an unreachable etcd.
+    """
     await five.close()
     await look_for_successor(five.build_engine())
     with pytest.raises(Unavailable, match=five.addresses[0]):

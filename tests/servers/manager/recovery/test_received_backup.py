@@ -84,7 +84,7 @@ async def test_restore_brings_back_audit_exports_from_full_and_incremental_backu
     assert not list(config.data_dir.glob("restoring*"))
 
 
-async def test_restart_keeps_audit_exports_only_if_restore_had_finished(
+async def test_manager_deletes_audit_exports_of_an_unfinished_restore_at_startup(
     lab: BackupLab, config: Config
 ) -> None:
     export = await lab.trim_audit()

@@ -81,7 +81,9 @@ async def test_old_recovery_key_does_not_open_backup_made_after_restore(
 
 
 @pytest.mark.threat("T-136")
-async def test_restore_of_format_1_backup_replaces_root_key(config, tmp_path):
+async def test_restoring_a_backup_in_the_oldest_store_format_replaces_the_root_key(
+    config, tmp_path
+):
     text = json.loads((VECTORS / "data_dir_v0_1_0.json").read_text())["unlock_key"]
     key = UnlockKey.parse(SecretBytes(text.encode()))
     unpack_data_dir("data_dir_v0_1_0", tmp_path / "old")
@@ -100,7 +102,7 @@ async def test_restore_of_format_1_backup_replaces_root_key(config, tmp_path):
         assert OpenBackup.open(await create_backup(manager, tmp_path / "new"), key)
 
 
-async def test_restore_with_new_cas_discards_suspended_unlock_keys_of_an_old_format_backup(
+async def test_restore_with_new_cas_discards_unlock_keys_that_were_disabled_in_the_backup(
     config, tmp_path
 ):
     def with_new_authorities(unlock_key):

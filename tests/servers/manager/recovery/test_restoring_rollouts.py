@@ -24,8 +24,8 @@ __all__ = ["config"]
 
 async def test_restore_preserves_progress_of_large_rollout(config, tmp_path, monkeypatch):
     async def no_round(*_):
-        """Do nothing, in place of the background job that would notice the rollout's tasks are
-        fake.
+        """Do nothing. This stub replaces a background job that would otherwise notice that the
+        test's tasks are fake.
         """
 
     monkeypatch.setattr("strongroom.cluster.control.duties.rollouts.RolloutDuty.round", no_round)

@@ -108,7 +108,9 @@ async def test_status_warns_of_a_two_manager_cluster_and_reports_a_manager_that_
     assert any(why.startswith("two managers tolerate no failure") for why in found)
 
 
-async def test_scheduled_backups_are_shown(cluster: InitialisedCluster) -> None:
+async def test_status_shows_the_result_of_each_managers_scheduled_backups(
+    cluster: InitialisedCluster,
+):
     scheduled = BackupStatus(60.0, good_at=0.0, error="the disk is full")
     await write_records(cluster, msgspec.structs.replace(build_manager("m2"), backup=scheduled))
     shown: Any = await build_status(cluster).summary()
@@ -159,7 +161,7 @@ async def test_status_shows_unlock_method_of_each_manager(cluster: InitialisedCl
     assert {why.split()[0] for why in weak} == {"m1", "m4"}
 
 
-async def test_status_reports_a_node_that_has_seen_a_later_restore_or_recovery_of_the_cluster(
+async def test_status_is_unhealthy_if_a_node_has_connected_to_a_newer_copy_of_the_cluster(
     cluster: InitialisedCluster,
 ) -> None:
     await write_records(cluster, build_node_record("n1"))
@@ -198,7 +200,7 @@ async def test_status_suggests_the_node_trust_command_after_a_restore_with_new_c
     assert "node admit" not in nodes
 
 
-async def test_nodes_are_counted_and_their_faults_reported(
+async def test_status_counts_nodes_by_state_and_reports_those_that_are_down(
     cluster: InitialisedCluster, clock
 ) -> None:
     for name in ("up", "down", "weak", "new"):
@@ -515,7 +517,9 @@ async def test_findings_list_only_objects_that_caller_may_see(cluster: Initialis
 async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(
     cluster: InitialisedCluster,
 ) -> None:
-    """Also checks that `status` never suggests a random value for a manually set secret."""
+    """The test uses a leaked secret whose value was set by hand, so the suggested command must ask
+    for a new value instead of generating a random one.
+    """
     kept = build_secret_record("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
     await write_records(cluster, msgspec.structs.replace(kept, versions=(stolen,)))

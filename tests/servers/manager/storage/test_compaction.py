@@ -14,7 +14,7 @@ PERIODS = 3
 CIPHERTEXT = b"of a value that was destroyed"
 
 
-async def test_deleted_record_leaves_history_and_wal_after_retention_period(
+async def test_deleted_record_is_purged_from_history_and_write_ahead_log_after_retention_period(
     tmp_path: Path,
 ) -> None:
     entropy, path = Entropy(), tmp_path / "store"

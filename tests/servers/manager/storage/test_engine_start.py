@@ -61,7 +61,7 @@ async def test_etcd_that_stopped_only_once_is_not_reported_as_damaged(member: Ru
     assert not member.member.keeps_failing
 
 
-async def test_waiting_for_quorum_message_never_counts_more_managers_than_a_quorum_needs(
+async def test_progress_message_caps_the_count_of_reachable_managers_at_the_quorum_size(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def all_three(_started: StartedEngine) -> tuple[int, int]:

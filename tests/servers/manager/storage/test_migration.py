@@ -159,7 +159,9 @@ async def test_unlock_refuses_an_etcd_cluster_other_than_the_one_the_store_migra
             await unlock_manager(manager, key)
 
 
-def test_manager_refuses_having_both_sqlite_and_etcd_data_unless_it_migrated(config: Config):
+def test_etcd_data_beside_a_sqlite_store_is_deleted_only_if_left_by_an_aborted_migration(
+    config: Config,
+):
     config.engine_dir.mkdir()
     (config.engine_dir / SQLITE_FILE).touch()
     clean_up_migration(config)

@@ -117,7 +117,7 @@ def test_init_refuses_invalid_trust_domain_operator_or_csr(
         create_cluster(founder, unlock_key, **changes)
 
 
-def test_only_the_ca_for_service_certificates_has_a_self_signed_trust_anchor(
+def test_ca_for_service_certificates_is_the_only_intermediate_with_a_self_signed_copy(
     founder: Founder, unlock_key: UnlockKey
 ) -> None:
     founding = create_cluster(founder, unlock_key, service_ttl_s=60.0)

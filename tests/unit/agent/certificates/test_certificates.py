@@ -128,7 +128,9 @@ def test_refused_certificate_request_is_retried_with_backoff() -> None:
     assert max(pauses) <= 60.0
 
 
-def test_certificate_fault_is_reported_only_after_repeated_failures(cluster: ClusterAuthority):
+def test_agent_reports_failed_certificate_requests_only_after_several_in_a_row(
+    cluster: ClusterAuthority,
+):
     certificates = build_schedule()
     for number in range(FAULT_AFTER):
         assert certificates.fault_of(RED.service_id) == ""

@@ -107,7 +107,9 @@ def test_zipapp_shebang_uses_given_python_path(tmp_path: Path) -> None:
     assert plain.read_bytes().startswith(b"#!/usr/bin/python3 -IS\n")
 
 
-async def test_get_of_unassigned_secret_exits_3(node: Node, archive: Path) -> None:
+async def test_get_command_exits_3_for_a_secret_that_the_service_does_not_have(
+    node: Node, archive: Path
+):
     """A missing and a forbidden secret give the same error, and nothing on standard output."""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "other")
     assert done.code == 3
@@ -201,7 +203,7 @@ async def test_get_without_socket_exits_1_and_advises_socket_flag(tmp_path: Path
     assert "does this run as a service? see --socket" in done.stderr
 
 
-def test_zipapp_runs_doctor_command_but_asks_for_the_full_package_for_run_command(
+def test_zipapp_runs_diagnostics_but_asks_for_the_full_package_to_start_an_agent(
     archive, tmp_path, monkeypatch
 ):
     monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))  # not this machine's agent
