@@ -1,7 +1,7 @@
 """Deliberate bugs in the agent's handling of secret files and sockets.
 
-`make node-model-planted` inserts each bug, and checks that the search finds it. The failing steps
-are then replayed without the bug, and must pass.
+`make node-model-planted` inserts each bug, and checks that random sequences of test steps detect
+it. The failing sequence is then replayed without the bug, and must pass.
 """
 
 import re

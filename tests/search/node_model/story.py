@@ -59,10 +59,10 @@ class Story:
             self.suspend(str(min(left_s, TICK_S)))
 
     def suspend(self, seconds: str) -> None:
-        """Let time pass while the agent is suspended, then run the agent.
+        """Advance the clock by `seconds` while the agent is suspended, then resume the agent.
 
-        A lease may expire during that time. The test then also checks what programs can read before
-        the agent has had a chance to erase the file.
+        If a secret file's lease expires in that time, also check what programs can read before the
+        agent resumes and erases the file.
         """
         node = self.node
         required = [len(place.model.required) for place in node.places.values()]

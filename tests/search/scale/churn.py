@@ -122,9 +122,11 @@ class Churn:
     ) -> float:
         """Return the longest time that an agent took to acknowledge a rotation, in seconds.
 
-        The rotation was requested at the Unix time `started_s`, and `taken` has each agent's
-        latency since then. If the agents were updated in groups, `rollout` is the id of that staged
-        rollout. The time that an agent waited for its group's turn is then subtracted.
+        The rotation was requested at the Unix time `started_s`. `taken` maps each agent to its
+        latency since then.
+
+        `rollout` is the id of a rollout that updated the agents group by group, or None. Time spent
+        waiting for earlier groups is not counted.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
         released_s = {target["node"]: _parse_time(target["released_at"]) for target in shown}

@@ -100,10 +100,11 @@ class DirectoryTable(MountTable):
     """A `MountTable` that gives each service a directory on a shared tmpfs instead of a mount."""
 
     def __init__(self, config: AgentConfig, proof: MountProof, written: Callable[[], None]) -> None:
-        """Create the table for one simulated agent.
+        """Create the mount table of one simulated agent.
 
-        `proof` is the result of the security check on the shared tmpfs. The callback `written` runs
-        when the agent has written files, before it acknowledges them.
+        All simulated agents share one tmpfs, and `proof` shows that this tmpfs is safe for secrets.
+        The callback `written` runs after the agent has written files, and before it acknowledges
+        them.
         """
         super().__init__(config)
         self._fleet_proof = proof

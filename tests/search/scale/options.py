@@ -27,7 +27,7 @@ class Options:
 
     @property
     def replicas(self) -> int:
-        """How many tasks each service has."""
+        """The number of replicas of each test service: three, but at most one per agent."""
         return min(3, self.agents)
 
     def replay(self) -> str:

@@ -34,7 +34,7 @@ def test_continuous_memory_growth_of_manager_is_reported_as_leak() -> None:
     assert "the manager's memory grew" in fault
 
 
-def test_memory_growth_is_tolerated_only_if_new_delivery_records_account_for_it() -> None:
+def test_manager_memory_growth_is_not_a_leak_if_records_of_secret_deliveries_explain_it() -> None:
     taken = build_samples(*range(100_000, 190_000, 10_000))
     between = [(earlier.at_s + later.at_s) / 2 for earlier, later in pairwise(taken)]
     explained = [RotationTiming(at_s, "db", 1, 5_000, 1.0, 1.0, 0.1, 0.1) for at_s in between]

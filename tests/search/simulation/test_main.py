@@ -20,7 +20,7 @@ def test_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
     assert runs[0] == runs[1]
 
 
-def test_saved_failing_run_passes_when_rechecked_without_the_check_that_failed(
+def test_recheck_of_a_saved_simulation_passes_once_the_failing_check_is_disabled(
     tmp_path, monkeypatch, capsys
 ):
     command = [sys.executable, "-m", "tests.search.simulation", "--output", tmp_path]

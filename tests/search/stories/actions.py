@@ -105,13 +105,13 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
 
 
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
-    """Run `secret rotate` with a value that the operator types.
+    """Run `secret rotate` with a value that the operator supplies on stdin.
 
-    `value` selects what to type. "new" is an unused value. "current", "earlier" and "first" repeat
-    a value from the secret's history.
+    If `value` is "new", the value was never used before. "current", "earlier" and "first" repeat a
+    value from the secret's history.
 
     `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
-    team). For a secret with a hook, the admin always acts.
+    team). If the secret has a rotation hook, `by` is ignored and the admin runs the command.
     """
     modelled = story.model.secrets[secret]
     require(not story.model.is_hook_down(modelled))
@@ -139,8 +139,10 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
     """Run `secret rollback`, which must succeed unless the old value was destroyed.
 
-    `back` says how many versions to go back. `by` selects the operator: "admin", "owner" (in the
-    secret's team) or "other" (outside that team). For a secret with a hook, the admin always acts.
+    `back` says how many versions to go back.
+
+    `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
+    team). If the secret has a rotation hook, `by` is ignored and the admin runs the command.
     """
     modelled = story.model.secrets[secret]
     earlier = sorted(modelled.versions.keys() - {modelled.primary}, reverse=True)
@@ -220,7 +222,7 @@ def prune(story: Story, secret: str, by: str) -> None:
 def add_waiting_secrets(story: Story, count: str) -> None:
     """Create `count` unused secrets whose first rotation stays unfinished throughout the test.
 
-    Each has a rotation hook, and keeps its old password valid for a day after a rotation.
+    The rotations stay unfinished because each waits a day before it revokes the old password.
     """
     require(len(story.seen.secrets) < 12)
     for _ in range(int(count)):
@@ -272,11 +274,11 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
     """Check that the nodes have a new value of `secret`, after a command reported success.
 
-    No reachable node may still have the old value, unless a service is pinned to that version. If
-    all of the secret's nodes are unreachable, reporting success is itself an error.
+    No reachable node may still have the old value, except for services pinned to the old version.
 
-    After a rollback, pass the restored value as `earlier`. An unreachable node might still have
-    that value, in which case success is correct.
+    If all nodes that use the secret are unreachable, the command should not have reported success.
+    The exception is a rollback to a value that one of those nodes still has. For a rollback, pass
+    the restored value as `earlier`.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"

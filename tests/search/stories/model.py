@@ -195,9 +195,10 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that the secret's old versions may be revoked before their grace periods end.
+        """Record that the secret's old versions may be revoked at once, without a grace period.
 
-        If `certainly` is true, those periods must end at `now`.
+        If `certainly` is true, ending the grace periods at `now` is required rather than just
+        allowed.
         """
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
@@ -290,10 +291,10 @@ class Observation:
 
 @dataclass(frozen=True)
 class Turn:
-    """Records which team member is running a command, and the cluster's state before it.
+    """The name of a team member who runs a command, and the cluster's state before that command.
 
-    Afterwards, the test checks which files have changed. The member needs permission to affect
-    files outside their own team.
+    The test compares this state with the later state, to detect unauthorised changes to another
+    team's files.
     """
 
     member: str
@@ -410,10 +411,11 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Mark every value of `secret` that the evicted `node` has had as possibly stolen.
+        """Record that every value of `secret` that the evicted `node` has had may be stolen.
 
-        `seen` is an observation of the cluster. It shows which values were already destroyed, and
-        so cannot be marked by the managers.
+        The model then expects the managers to flag these values as compromised. Values that the
+        cluster snapshot `seen` shows as destroyed are exempt, because the managers no longer have
+        them.
         """
         if had := self.had(node, secret):
             destroyed = seen.secrets[secret.name].destroyed - {secret.primary}

@@ -30,10 +30,11 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """Return the contents that each file is allowed to have during an outage.
+    """Return the contents that each secret file is allowed to have during an outage.
 
-    A reachable node must have the contents in `assigned`. An unreachable node must keep what it had
-    when its outage began, but may erase files that have a lease.
+    A reachable node must have the contents in `assigned`. An unreachable node must keep the files
+    that it had when its outage began. It may erase only files with a lease, because those expire
+    without contact to a manager.
     """
     allowed = {at: contents for at, contents in assigned.items() if at[0] not in model.away}
     for fault in model.outages.nodes.values():

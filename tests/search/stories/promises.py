@@ -144,10 +144,11 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` lists each service still pinned to the revoked version `number`.
+    """Check that `strongroom status` lists each service pinned to the revoked version `number`.
 
-    Normally, a version is not revoked while a service is pinned to it. A stolen password is revoked
-    anyway if that service is outside the secret's team.
+    Pinning a service to a secret version normally prevents that version's revocation. But a service
+    of another team cannot prevent the revocation of a stolen password, so that service is left with
+    a password that no longer works.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

@@ -101,9 +101,9 @@ def recover_quorum(story: Story) -> None:
 def _predict_restored_keys(story: Story, in_backup: Keys, used: str) -> Keys:
     """Predict which unlock key and recovery key are valid after a restore.
 
-    `in_backup` has the keys from the time of the backup. `used` says which key decrypts the backup.
-    With "unlock", the cluster keeps the backup's unlock key. With "recovery", it gets a new unlock
-    key.
+    `in_backup` has both keys as they were when the backup was made. `used` says which of them
+    decrypts the backup: "unlock" or "recovery". The backup's unlock key stays valid only if it is
+    the key used; otherwise the cluster gets a new one.
 
     If the recovery key has changed since the backup, the restored cluster has no recovery key.
     """
@@ -144,10 +144,10 @@ def _list_held_files(story: Story, restored: Model, survivors: set[str]) -> dict
 
 
 def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
-    """Remove from `held` the `NAME.previous` files that have since expired normally.
+    """Remove expired `NAME.previous` files from `held`, the nodes' files before a restore.
 
-    `held` lists the nodes' files shortly before the test destroyed the managers. A `NAME.previous`
-    file has a secret's old value, and exists only for a limited time after a rotation.
+    A `NAME.previous` file contains a secret's old value for a limited time after a rotation. So its
+    disappearance after that time must not be blamed on the restore.
     """
     for place in held.keys() - story.stage.read_files().keys():
         version = story.model.secrets[held[place].secret].versions.get(held[place].version)

@@ -141,11 +141,13 @@ class Runner:
         *,
         uses_full_timeout: bool = False,
     ) -> Outcome:
-        """Perform `steps` on a new cluster, and stop at the first violation.
+        """Perform at most `limit` of `steps` on a new cluster, and stop at the first failed check.
 
-        `limit` is the maximum number to take from `steps`. The cluster's logs are saved in the
-        directory `logs` after a violation, and always with `--replay`. `uses_full_timeout` turns
-        off the reduced timeout `SHORT_TIMEOUT_S`.
+        The cluster's logs are saved in the directory `logs` after a failure, and always with
+        `--replay`.
+
+        To save time, a kind of failure that was seen before may be reported after only
+        `SHORT_TIMEOUT_S`. `uses_full_timeout` disables this shortcut.
         """
         options = self._options
         with ExitStack() as stack:

@@ -182,8 +182,9 @@ class Stage(abc.ABC):
     def pass_on_revision(self, operator: str) -> None:
         """Make the next command of `operator` see all earlier writes, whoever made them.
 
-        Normally, an operator is only sure to see their own writes. So this method gives the
-        operator the newest revision that any command has seen.
+        The CLI saves the last store revision that an operator saw, and its reads are only sure to
+        be that recent. This method sets the saved revision to the newest that any operator has
+        seen.
         """
         seen = self.contexts.seen(operator)
         if self._revision not in {"", seen.revision}:

@@ -64,9 +64,9 @@ def expect(condition: object, kind: str, detail: str) -> None:
 
 
 def _draw_timer_steps() -> Iterator[int]:
-    """Yield how many seconds to advance the fake clock at each poll of the cluster.
+    """Yield how many seconds to advance the fake clock each time the test polls the cluster.
 
-    The jumps make a manager's timer fire sooner. 0 means no jump.
+    Advancing the clock saves waiting in real time for the managers' timers.
     """
     yield from _TIMER_STEPS_S
     while True:

@@ -15,9 +15,9 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 def toggle_reservation(story: Story, node: str, team: str) -> None:
     """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    The node is reserved for the service labels `team=TEAM` and `pool=TEAM`. No permission protects
-    the `pool` label, so the action `borrow_label` tests whether another team can use that label to
-    run a service on the node.
+    The reservation uses two service labels, `team=TEAM` and `pool=TEAM`. The second exists for the
+    test action `borrow_label`, in which another team copies that label to try to get onto the node.
+    Setting a `pool` label needs no permission.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
@@ -48,14 +48,14 @@ def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
 
 
 def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
-    """Run `line`, a command that changes where tasks may run, and check its safeguards.
+    """Run the command `line`, which restricts where tasks may run and so may stop some tasks.
 
-    The change may stop tasks. With `--dry-run`, the command must list those that `operator` may
-    see, and count the rest. Without `--yes`, it must refuse to stop any. Both checks are skipped
-    while a node is unreachable, because its tasks are then uncertain.
+    First check two safeguards. `--dry-run` must list the affected tasks that `operator` may see,
+    and count the others. Without `--yes`, the command must refuse to stop any task. Both checks are
+    skipped while a node is unreachable, because its tasks are then uncertain.
 
-    Finally, the command runs with `--yes`. `after` is the expected state, and becomes the story's
-    model.
+    Then run the command with `--yes`, and replace `story.model` with `after`, the expected new
+    state.
     """
     model = story.model
     # Generated values are learned from files, so these two always keep a node.
@@ -118,9 +118,9 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 def borrow_label(story: Story, team: str) -> None:
     """Let a member of `team` try to run a service on a node reserved for a different team.
 
-    The node is reserved for a label such as `pool=blue`. An admin sets that up first if necessary.
-    The member then creates a service with the same label. The command may succeed, but the node's
-    files must not change. `team_promises` checks that.
+    An admin first reserves the node for a service label such as `pool=blue`, if necessary. The
+    member then creates a service with that label. The command may succeed, but `team_promises.py`
+    checks that the node's files do not change.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}

@@ -49,7 +49,7 @@ def test_misbehaviour_of_partitioned_manager_is_a_violation_only_after_a_time_li
         (61, {"findings": N3_DOWN}, set()),
     ],
 )
-def test_isolated_node_must_wipe_only_leased_files_and_be_reported_down(
+def test_disconnected_node_may_wipe_only_secret_files_that_have_a_lease(
     model, at_s, seen, expected
 ):
     model.services["till"] = Service("red", ("n3",), {"cache": None}, lease_s=30.0)

@@ -103,7 +103,7 @@ def test_status_must_report_that_revoking_an_old_password_was_postponed(rotated,
     }
 
 
-def test_status_must_report_manually_added_password_once_a_rotation_revokes_an_old_one(rotated):
+def test_status_must_report_a_manually_added_redis_password_that_outlives_a_rotation(rotated):
     rotated.secrets["db"].add_unmanaged("extra")
     assert find_kinds(rotated, after_rotation(logins=["first-db", "second", "extra"])) == set()
     retired = after_rotation(2 * HOUR, logins=["second", "extra"])
@@ -120,7 +120,9 @@ def test_queued_rotation_must_start_when_overlap_period_of_previous_rotation_end
     }
 
 
-def test_rotation_due_while_old_password_is_still_valid_must_start_or_be_reported_overdue(rotated):
+def test_due_rotation_must_start_or_be_reported_overdue_even_if_old_password_is_still_valid(
+    rotated,
+):
     overdue = after_rotation(HOUR / 2, report={"next_at": 1.0})
     assert find_kinds(rotated, overdue) == {"rotation-not-started"}
     rotated.redis_runs = False
@@ -145,7 +147,7 @@ def test_compromised_value_stored_as_a_new_version_must_stay_flagged_as_compromi
     assert find_kinds(model, observe(**again, report={"must_rotate": True})) == set()
 
 
-def test_status_must_report_service_pinned_to_compromised_password_even_once_it_is_revoked(rotated):
+def test_status_must_report_a_service_that_is_pinned_to_a_compromised_secret_version(rotated):
     rotated.secrets["db"].exposed = rotated.secrets["db"].marked = {"first-db"}
     rotated.services["export"] = Service("red", (), {"db": 1})
     assert find_kinds(rotated, after_rotation()) == {"exposure-not-reported"}
@@ -158,7 +160,7 @@ def test_status_must_report_service_pinned_to_compromised_password_even_once_it_
     assert find_kinds(rotated, replace(revoked, findings=(finding,))) == set()
 
 
-def test_model_treats_version_1_as_previous_after_rollback_from_3_to_2(model):
+def test_previous_secret_version_is_1_after_rollback_from_version_3_to_version_2(model):
     secret = model.secrets["api-key"]
     for number in (2, 3):
         secret.set_by_hand(number, f"typed-{number}", None, 0.0, 0.0)
@@ -167,7 +169,7 @@ def test_model_treats_version_1_as_previous_after_rollback_from_3_to_2(model):
     assert secret.before == 1
 
 
-def test_status_must_name_a_failing_service_and_not_only_count_it(model):
+def test_status_output_must_include_the_name_of_a_failing_service(model):
     model.unhealthy_services.add("mailer")
     assert find_kinds(model, observe(findings=("failed: 1",))) == {"failing-service-not-named"}
     assert find_kinds(model, observe(findings=("service mailer fails",))) == set()
@@ -189,7 +191,7 @@ def test_model_derives_permissions_from_grants_and_team_membership(model):
 
 
 @pytest.mark.parametrize(("seen_at", "valid_until"), [(3 * HOUR, 4 * HOUR), (2 * HOUR, 6 * HOUR)])
-def test_after_restore_model_computes_old_password_expiry_from_when_rotation_was_seen_due(
+def test_model_of_restored_cluster_starts_password_grace_period_when_rotation_is_seen_due(
     model, seen_at, valid_until
 ):
     model.recovery = Recovery({}, set(), set(), {})

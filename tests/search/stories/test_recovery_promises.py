@@ -69,7 +69,9 @@ def test_scheduled_rotation_after_restore_is_a_violation_until_all_nodes_are_rea
 def test_new_secret_version_is_no_violation_if_its_rotation_was_observed_in_progress(
     model, has_begun
 ):
-    """The cluster is polled, so a rotation can be seen one poll before the version it creates."""
+    """The test polls the cluster, so it may see a scheduled rotation start in one poll, and see the
+    resulting secret version only in the next.
+    """
     model.recovery.awaited.clear()
     now, later = 4 * HOUR, 7 * HOUR
     model = model.follow(observe_restored(now=now, report={"next_at": later, "is_busy": has_begun}))
@@ -77,12 +79,12 @@ def test_new_secret_version_is_no_violation_if_its_rotation_was_observed_in_prog
     assert ("wrong-primary" not in find_kinds(model, ended)) == has_begun
 
 
-def test_backup_lost_command_may_omit_files_of_a_node_that_cannot_connect(model):
+def test_list_of_versions_missing_from_a_backup_may_omit_a_node_that_cannot_connect(model):
     model.recovery.distrusting.add("n1")
     assert find_kinds(model, observe_restored(lost=frozenset({(*N2, 2)}))) == set()
 
 
-def test_model_ends_recovery_once_versions_missing_from_backup_are_replaced_or_discarded(model):
+def test_restore_is_complete_once_versions_missing_from_backup_are_replaced_or_discarded(model):
     model.recovery.awaited.clear()
     model.recovery.decided |= {N1, N2}
     done = observe(logins=["first-db", "newer"])

@@ -37,7 +37,7 @@ def test_changing_another_teams_file_without_control_access_is_a_violation(model
     assert not is_violation(model, {}, after)
 
 
-def test_file_on_a_node_reserved_for_another_team_is_a_violation(model):
+def test_putting_a_secret_file_on_a_node_reserved_for_another_team_is_a_violation(model):
     assert not is_violation(model, {}, {GUEST: "x"})
     model.nodes["n1"].reserved_for = "blue"
     assert is_violation(model, {}, {GUEST: "x"})
@@ -50,7 +50,7 @@ def test_secret_delivered_to_a_node_from_which_it_is_banned_is_a_violation(model
     assert is_violation(model, {}, after)
 
 
-def test_secret_owner_may_remove_another_teams_copy_only_by_banning_secret_from_the_node(model):
+def test_removing_secret_file_of_another_team_is_allowed_only_if_secret_is_banned_from_node(model):
     assert not is_violation(model, {SHARED: "old"}, {SHARED: "new"})
     assert is_violation(model, {SHARED: "old"}, {})
     model.secrets["cache"].kept_off = "n1"

@@ -61,7 +61,7 @@ async def test_agent_writes_an_assigned_secret_to_its_file_and_acknowledges_it(
         assert len(result.mounted) == 2
 
 
-async def test_rotation_updates_one_secret_and_keeps_the_other(
+async def test_rotating_one_secret_leaves_the_other_secret_of_the_service_unchanged(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol_agent(config, manager)

@@ -81,7 +81,9 @@ async def test_node_renews_certificate_at_second_manager_if_first_has_wrong_cloc
     assert right.joins == []
 
 
-async def test_node_with_slow_clock_renews_certificate_early_on_request(config, managers):
+async def test_node_with_slow_clock_renews_its_certificate_early_when_a_manager_asks(
+    config, managers
+):
     manager, data = managers[0], DataDirectory(config.data_dir)
     data.prepare()
     data.save_identity(before := issue_identity(manager, -0.3))
@@ -107,7 +109,9 @@ async def test_node_with_expired_certificate_rejoins_at_second_manager_if_first_
     assert [len(manager.joins) for manager in managers] == [1, 1]
 
 
-async def test_node_rejects_backdated_certificate_and_backs_off(managers, tmp_path, monkeypatch):
+async def test_node_rejects_certificate_from_manager_with_slow_clock_and_retries_with_backoff(
+    managers, tmp_path, monkeypatch
+):
     identity, pauses, sleep = issue_identity(managers[0], -3), [], asyncio.sleep
     managers[0].issues_at = build_clock_ahead(-14 * 24)
     monkeypatch.setattr(asyncio, "sleep", lambda seconds: pauses.append(seconds) or sleep(0))

@@ -121,7 +121,7 @@ async def test_write_with_unknown_outcome_commits_when_resent(member: RunningMem
     await impatient.close()
 
 
-async def test_etcd_lease_that_expires_request_ids_is_replaced_if_it_was_revoked(
+async def test_revoked_etcd_lease_for_request_ids_is_replaced_at_the_next_write(
     engine: EtcdEngine,
 ):
     await commit(engine, Put(b"k", b"1"))
@@ -131,7 +131,7 @@ async def test_etcd_lease_that_expires_request_ids_is_replaced_if_it_was_revoked
     assert await engine._calls.lease.current() != lease
 
 
-async def test_etcd_lease_that_expires_request_ids_is_replaced_sooner_under_heavy_load(
+async def test_etcd_lease_for_request_ids_is_replaced_more_often_when_there_are_many_requests(
     engine, clock
 ):
     lease = RollingLease(engine._calls._terms, clock)
@@ -197,7 +197,7 @@ async def test_read_from_frozen_etcd_member_raises_a_no_quorum_error(member: Run
 
 
 @pytest.mark.parametrize("freed", [False, True])
-async def test_failed_transaction_never_reports_entries_written_after_its_comparison(
+async def test_failed_compare_and_set_never_returns_a_value_written_after_the_comparison(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch, freed: bool
 ) -> None:
     first = await commit(engine, Put(b"k", b"one"))

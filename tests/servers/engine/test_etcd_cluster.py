@@ -153,7 +153,7 @@ async def test_without_quorum_only_local_reads_succeed(members: list[RunningMemb
     assert (found is not None) == isinstance(result, Committed)
 
 
-async def test_leadership_passes_to_next_candidate_when_member_is_killed(
+async def test_leadership_passes_to_next_candidate_when_etcd_member_of_the_leader_is_killed(
     members: list[RunningMember],
 ) -> None:
     held = await members[0].engine.campaign("placement", "m1", 5)
@@ -200,7 +200,7 @@ async def test_etcd_members_can_be_added_as_learners_and_removed_again(
         await commit(first.engine, Put(b"alone", b"v"))
 
 
-async def test_a_member_that_moved_is_found_at_its_new_address(
+async def test_member_list_shows_the_new_address_of_a_moved_etcd_member(
     members: list[RunningMember],
 ) -> None:
     membership = members[0].engine.membership

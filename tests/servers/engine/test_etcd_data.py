@@ -45,7 +45,7 @@ async def test_stored_values_are_not_mistaken_for_cluster_version(
     )
 
 
-def test_version_is_read_from_last_complete_transaction() -> None:
+def test_cluster_version_is_read_from_last_intact_transaction_in_etcd_database_file() -> None:
     content = bytearray(build_database())
     assert read_stored_cluster(io.BytesIO(content)) == StoredCluster((3, 5), {"m1": "c4n4ry77:1"})
     content[PAGE_BYTES + 40] ^= 1
@@ -93,7 +93,9 @@ async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: 
 
 
 async def test_old_etcd_is_refused_when_peers_report_newer_version(tmp_path: Path) -> None:
-    """A new or outdated member's data lack the cluster's current version, so peers are asked."""
+    """A member that is new, or was down during an upgrade, cannot learn the cluster's etcd version
+    from its own data. So it asks the other members.
+    """
     old, new = require_etcd_version("3.4"), require_etcd_version("3.5")
     async with etcd_cluster(tmp_path, size=2, program=old) as members:
         late, settings = members[0], members[0].member.settings

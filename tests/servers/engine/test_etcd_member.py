@@ -129,7 +129,9 @@ def test_etcd_command_line_has_security_options(
 async def test_members_may_connect_from_another_address_than_the_advertised_one(
     tmp_path: Path, program: Path
 ) -> None:
-    """The certificates name only 127.0.0.2, but Linux connects to that address from 127.0.0.1."""
+    """The etcd members advertise 127.0.0.2, the only address in their certificates. But Linux gives
+    their outgoing connections the source address 127.0.0.1.
+    """
     address = "127.0.0.2"
     async with etcd_cluster(
         tmp_path, size=2, program=program, ca=PeerCa(address), host=address
@@ -209,10 +211,12 @@ async def test_crashed_member_is_not_restarted_while_its_wal_is_missing(
     assert member.member.pid not in {None, crashed}
 
 
-async def test_etcd_is_not_restarted_without_its_wal_even_if_it_crashed_right_after_starting(
+async def test_etcd_that_crashes_right_after_starting_is_not_restarted_if_its_wal_is_missing(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """etcd crashes, and loses its data, before its supervisor has first polled for the WAL."""
+    """The manager polls for etcd's write-ahead log (WAL). It must notice the loss of that log even
+    if no poll has seen the log yet.
+    """
     await member.member.stop()
     shutil.rmtree(member.member.settings.data_dir)
     member.member = EtcdMember(member.member.settings)

@@ -148,7 +148,9 @@ async def test_a_damaged_store_is_reported_as_damaged(
 
 
 async def test_reading_tombstone_record_from_a_non_sqlite_file_raises_integrity_error(path: Path):
-    """A manager reads this record before opening its store, so a damaged file fails here first."""
+    """A tombstone record says that a SQLite store was migrated to etcd. A manager looks for it
+    before opening the store, so this read is the first to meet a damaged file.
+    """
     path.write_bytes(b"not a database, " * 512)
     with pytest.raises(IntegrityError, match=r"audit\.md#integrity"):
         tombstone_of(path)
@@ -311,7 +313,7 @@ async def test_opening_on_full_disk_raises_storage_full(tmp_path, clock):
 
 
 @pytest.mark.needs_root
-async def test_leadership_resigned_on_full_disk_can_be_acquired_again(
+async def test_leadership_can_be_acquired_again_after_a_full_disk_made_resigning_fail(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     with mount_small_disk(tmp_path / "disk") as disk:

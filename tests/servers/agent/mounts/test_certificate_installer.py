@@ -136,7 +136,7 @@ async def wait_for_mount(config: AgentConfig, manager: TlsPeer) -> None:
 async def test_secret_files_are_not_mounted_until_the_service_certificate_is_issued(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    """If the certificate request keeps being refused, the agent reports that to the manager."""
+    """Also checks that the agent reports an error if its certificate requests keep failing."""
     manager.refuses = "conflict"
     async with run_agent(config, clock):
         await poll_until(lambda: manager.request_count == 1)
@@ -218,7 +218,9 @@ async def test_certificate_error_is_cleared_when_service_no_longer_requests_a_ce
         await wait_for_status(config, lambda reported: b"no certificate" not in reported)
 
 
-async def test_certificate_request_timeouts_are_reported_until_node_is_wiped(config: AgentConfig):
+async def test_repeated_certificate_request_timeouts_are_reported_until_all_secrets_are_wiped(
+    config: AgentConfig,
+):
     """A request that gets no response counts as a failure, like a refused request."""
     table = MountTable(config)
     installer = CertificateInstaller("lab.example", table, lambda: 0.0, config.run_dir)
@@ -244,7 +246,7 @@ async def test_secret_rotation_leaves_certificate_unchanged(
         assert [read(config, target) for target in wire.CERTIFICATE_TARGETS] == before
 
 
-async def test_service_that_newly_requests_a_certificate_keeps_its_old_files_until_it_gets_one(
+async def test_service_update_that_adds_a_certificate_is_applied_only_once_certificate_is_issued(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     manager.refuses = "unavailable"

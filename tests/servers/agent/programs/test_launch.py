@@ -123,7 +123,7 @@ async def test_rotation_reaches_a_running_service(node: Node) -> None:
     assert (await wait_for_exit(process)).stdout == "rotated\n"
 
 
-async def test_revoking_mount_empties_files_of_running_program(node: Node) -> None:
+async def test_revoking_a_secrets_mount_empties_even_files_that_a_program_has_open(node: Node):
     """The agent cannot unmount inside the program's namespace, so it erases the files instead."""
     script = (
         "import os, sys\n"
@@ -245,7 +245,7 @@ async def test_exec_error_says_which_directory_on_the_path_to_the_program_is_ina
         assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
 
 
-async def test_inaccessible_directory_error_suggests_running_as_its_owner_unless_that_is_root(
+async def test_error_for_inaccessible_program_directory_suggests_running_as_its_non_root_owner(
     node: Node,
 ):
     """No service may run as root, so if root owns the directory, the error says to move the
@@ -385,7 +385,7 @@ async def test_exec_passes_systemd_activation_sockets_to_program(node: Node, tmp
     assert "descriptor 3 of LISTEN_FDS is no socket" in refused.stderr
 
 
-async def test_exec_gets_home_and_groups_of_service_account_but_commands_run_by_agent_do_not(
+async def test_only_programs_started_with_exec_get_the_home_and_groups_of_the_service_account(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`exec` sets the account's home and groups, as systemd's `User=` does.
@@ -405,7 +405,7 @@ async def test_exec_gets_home_and_groups_of_service_account_but_commands_run_by_
     assert exec_._look_up_account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
 
 
-async def test_missing_service_is_reported_while_exec_still_waits(node):
+async def test_exec_prints_a_warning_while_it_waits_for_a_service_that_is_not_on_the_node(node):
     uid = node.uids.pop("red")
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "true")
     process = await start_agent_command(*words)
@@ -453,7 +453,9 @@ async def test_exec_times_out_with_exit_4_for_unknown_or_unmounted_service(node:
 
 @pytest.mark.threat("T-57")
 async def test_exec_fails_at_once_if_service_id_flag_does_not_match_the_named_service(node: Node):
-    """The agent passes `--service-id` so that its commands never run in a recreated service."""
+    """A service can be removed and recreated under the same name. The agent passes `--service-id`
+    so that the old service's commands never run in the new service.
+    """
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "300s"]
 
     async def run_as(service: str, service_id: str) -> tuple[int, str]:

@@ -132,7 +132,7 @@ async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -
 
 
 @pytest.mark.threat("T-54")
-async def test_value_that_was_current_only_while_program_printed_nothing_is_still_redacted(
+async def test_secret_value_delivered_and_replaced_between_two_log_lines_is_still_redacted(
     node: Node,
 ):
     process = await start_script(node, WAITS + "echo $x; echo done; read y")
@@ -223,7 +223,9 @@ def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: p
 def test_log_socket_returns_enough_lines_to_fill_the_largest_message_to_a_manager(
     tmp_path: Path, text: str
 ):
-    """The agent treats a shorter response as complete, and would skip any lines left out of it."""
+    """If a log socket returns less than fits in one message, the agent assumes that there are no
+    more lines. Any lines left out would then be skipped.
+    """
     made = Keeper(tmp_path / "1.sock", tmp_path, Clock())
     size = wire.LOG_BYTES // wire.LOG_LINES
     for _ in range(wire.LOG_LINES - 1):
@@ -467,7 +469,7 @@ def test_secret_removed_from_service_is_still_redacted_and_logging_continues(tmp
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_if_a_secret_may_have_been_removed_before_redactor_read_it(tmp_path: Path):
+def test_log_is_withheld_if_redactor_missed_an_update_and_the_secret_files_are_gone(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()
@@ -508,8 +510,10 @@ def test_redaction_patterns_are_cached_while_files_are_unchanged(tmp_path: Path)
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_until_wiped_files_are_back(tmp_path: Path) -> None:
-    """A program whose files were wiped may still know their values and print them."""
+def test_log_is_withheld_until_wiped_secret_files_are_delivered_again(tmp_path: Path) -> None:
+    """A program may still print a secret after its file was wiped, but redaction relies on that
+    file.
+    """
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1", tls=b"key of it")
     assert redacted(b"value 1", redactor.patterns()) == REDACTED

@@ -31,7 +31,7 @@ def node(tmp_path):
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-191")
-def test_exec_relays_program_state_to_systemd_but_not_control_messages(node):
+def test_exec_relays_only_sd_notify_messages_about_program_state_to_systemd(node):
     def send(name):
         systemd.ok("systemctl", "--user", "kill", "--kill-who=main", f"--signal={name}", "web")
 

@@ -61,8 +61,12 @@ def test_exec_exits_with_125_if_it_cannot_forward_all_output_of_the_program(
 
 
 @pytest.mark.needs_root
-def test_exec_exits_with_125_even_if_output_was_lost_before_the_program_restarted(tmp_path: Path):
-    """The restarted program exits with 0, so `exec` must report the loss without retrying."""
+def test_exec_exits_with_125_if_output_was_lost_in_an_earlier_run_of_a_restarted_program(
+    tmp_path: Path,
+):
+    """The program's last run succeeds, so `exec` must not treat the lost output as a crash and
+    start the program again.
+    """
     script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
     with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:
         node.logged.add("red")

@@ -68,7 +68,7 @@ def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypat
     assert result == (0, [b"one", b"two", b"two"])
 
 
-def test_job_killed_by_sigpipe_is_not_retried(tmp_path, monkeypatch):
+def test_one_off_job_killed_by_sigpipe_is_not_retried(tmp_path, monkeypatch):
     monkeypatch.setattr(restart, "RETRY_S", 0.0)
     result = run_fake_program(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 141, is_job=True)
     assert result == (141, [b"one", b"two"])
@@ -123,7 +123,7 @@ def test_restart_counts_as_successful_after_ready_message_or_ten_seconds(
     assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
-def test_file_watcher_pauses_polling_only_while_no_deadline_is_pending(tmp_path):
+def test_file_watcher_keeps_polling_while_a_program_is_starting_or_stopping(tmp_path):
     def count_seconds_until_idle(watch):
         for looks in range(1, 1_000):
             watch.look(None)
@@ -171,7 +171,7 @@ def test_program_stopped_by_lease_expiry_restarts_when_files_return(tmp_path):
 
 
 @pytest.mark.control("T-189", without="agent/programs/restart.py::_ChangeWatch._is_mounted")
-def test_restarted_program_gets_another_services_files_only_if_mount_check_is_patched_out(
+def test_program_is_not_restarted_if_its_secrets_mount_now_belongs_to_another_service(
     tmp_path, monkeypatch
 ):
     def run_while_replaced(mount):

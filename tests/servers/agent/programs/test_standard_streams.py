@@ -41,7 +41,7 @@ async def run(
         return await process.wait()
 
 
-async def test_root_owned_log_file_gets_all_output_and_keeps_owner_and_mode(
+async def test_redirecting_output_to_a_root_owned_file_works_without_changing_its_owner_or_mode(
     node: Node, tmp_path: Path
 ) -> None:
     log = tmp_path / "log"
@@ -118,7 +118,9 @@ async def test_terminal_permissions_are_restored_after_two_overlapping_execs(
 async def test_program_runs_when_standard_streams_are_closed(
     node: Node, tmp_path: Path, closed: str, written: str, *, logged: bool
 ) -> None:
-    """An internal pipe of `exec` could get a closed stream's descriptor, and be overwritten."""
+    """If descriptor 0, 1 or 2 is closed, a pipe that `exec` opens could get that number. Setting up
+    the program's standard streams would then overwrite the pipe.
+    """
     node.logged = {"red"} if logged else set()
     with (tmp_path / "log").open("wb") as file:
         assert await run(node, BY_NAME, file.fileno(), file.fileno(), closed=closed) == 7
@@ -128,7 +130,7 @@ async def test_program_runs_when_standard_streams_are_closed(
     assert logged or found == written
 
 
-async def test_missing_program_exits_127_when_stderr_is_closed(node: Node) -> None:
+async def test_exec_of_a_nonexistent_program_exits_with_127_even_if_stderr_is_closed(node: Node):
     nowhere = asyncio.subprocess.DEVNULL
     assert await run(node, "/no/such", nowhere, nowhere, closed="2>&-", shell=()) == 127
 

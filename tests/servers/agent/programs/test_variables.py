@@ -81,7 +81,7 @@ async def test_exec_refuses_secrets_that_together_exceed_environment_limit(node)
 
 
 @pytest.mark.threat("T-187")
-async def test_secret_variables_reach_program_but_not_supervisor_or_init(node):
+async def test_secret_environment_variables_reach_the_program_but_not_its_parent_processes(node):
     values = {"LD_PRELOAD": b"/c4nary.so", "PATH": b"/c4nary"}
     process = await start(node, values, "--", *WAITS)
     assert await process.stdout.readline() == b"started\n"
@@ -119,9 +119,9 @@ async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
 
 
 @pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])
-def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
-    """To force the race, one secret file is a FIFO that blocks reading until the old files are
-    gone.
+def test_environment_has_only_new_values_if_secrets_are_rotated_while_being_read(tmp_path, erase):
+    """To make the rotation happen during the read, one secret file is a FIFO that blocks the reader
+    until the rotation is done.
     """
     for generation in ("..1", "..2"):
         (tmp_path / generation).mkdir()
@@ -141,7 +141,7 @@ def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
 
 
 @pytest.mark.control("T-187", without="agent/programs/variables.py::WipeWatch")
-def test_program_keeps_expired_secret_in_environment_only_if_wipe_detection_is_patched_out(
+def test_program_with_a_secret_in_its_environment_is_stopped_when_that_secret_expires(
     tmp_path, monkeypatch
 ):
     def print_after_lease(launch):

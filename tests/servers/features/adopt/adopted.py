@@ -50,10 +50,11 @@ class AdoptedProject:
         }
 
     def remove_originals(self):
-        """Remove the plaintext secrets from the project's files, and return the text of each file.
+        """Remove the plaintext secrets from the compose project's files, and return each file's
+        text.
 
-        The removal also adds guard volumes, which stop a service from starting without its override
-        file. These are left out of the returned texts.
+        The removal also adds a `volumes:` entry that makes compose fail unless the generated
+        override file is used. That entry is left out of the returned texts.
         """
         changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
         removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)

@@ -93,7 +93,7 @@ def test_env_file_shared_by_services_yields_one_secret_per_database_account(
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_adopt_keeps_two_existing_secrets_for_one_password_but_suggests_merging_them(
+def test_adopt_suggests_merging_two_existing_secrets_that_contain_the_same_password(
     tmp_path, monkeypatch, are_removed
 ):
     with monkeypatch.context() as earlier:
@@ -127,7 +127,7 @@ def test_celery_app_name_equal_to_password_is_not_replaced(tmp_path):
     assert "-A shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_argument_guessed_to_be_a_password_is_reported_with_flags_to_undo_the_guess(tmp_path):
+def test_adopt_suggests_flags_to_exclude_an_argument_that_it_guessed_to_be_a_password(tmp_path):
     shop, follows_rotation = adopt_with_healthcheck(tmp_path, "check -a shop")
     (note,) = list_guessed_words(shop.resolved, shop.plan.new)
     (tmp_path / "again").mkdir()
@@ -140,7 +140,9 @@ def test_argument_guessed_to_be_a_password_is_reported_with_flags_to_undo_the_gu
     assert "-a shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_argument_that_an_earlier_adopt_run_mistook_for_password_is_not_reported_removed(tmp_path):
+def test_argument_once_mistaken_for_a_password_is_not_reported_as_removed_from_compose_file(
+    tmp_path,
+):
     shop, _ = adopt_with_healthcheck(tmp_path, "celery -a shop")
     (move,) = shop.plan.adoption.moves
     earlier = move.with_copy("healthcheck", [("CMD-SHELL",), ("celery -A ", move.inserts()[0])])
@@ -151,7 +153,7 @@ def test_argument_that_an_earlier_adopt_run_mistook_for_password_is_not_reported
     assert originals.find_removed(resolved, earlier, present) == []
 
 
-def test_command_option_added_after_plaintext_removal_is_copied_to_compose_override_file(tmp_path):
+def test_override_file_picks_up_a_command_option_added_after_secrets_were_migrated(tmp_path):
     compose = "services:\n  cache:\n    image: app\n    command: serve --requirepass ${PASSWORD}\n"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-cache\n"})
     shop.remove_originals()
@@ -165,7 +167,9 @@ def test_command_option_added_after_plaintext_removal_is_copied_to_compose_overr
     assert printed == "serve|--requirepass|of-the-cache|--appendonly|yes|"
 
 
-def test_second_adopt_run_avoids_quadratic_comparisons(tmp_path, monkeypatch):
+def test_regenerating_override_file_of_a_large_compose_project_avoids_quadratic_work(
+    tmp_path, monkeypatch
+):
     settings = "".join(f"option{number}_size: {number}\n" for number in range(1_000))
     services = {
         f"s{number}": {"image": "app", "environment": {"TOKEN": f"T{number:03}-value", "A": "b"}}

@@ -52,7 +52,7 @@ services:
 """
 
 
-def test_wrapped_commands_and_healthchecks_get_exact_secret_value(tmp_path):
+def test_shell_wrapper_passes_special_characters_in_a_secret_to_commands_unchanged(tmp_path):
     env = 'HARD="it\'s $$HOME; `x` \\"y\\""\n'
     shop = AdoptedProject(tmp_path, {"compose.yaml": WRAPPED, ".env": env})
 
@@ -310,7 +310,7 @@ def test_compose_refuses_migrated_services_if_the_generated_override_file_is_omi
 
 
 @pytest.mark.control("T-181", without="cluster/features/adopt/guard.py::add_guards")
-def test_guard_volume_prevents_service_from_starting_with_a_placeholder_as_its_secret(
+def test_migrated_service_cannot_start_with_the_placeholder_left_in_place_of_its_secret(
     tmp_path, monkeypatch
 ):
     monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
@@ -326,7 +326,7 @@ def test_guard_volume_prevents_service_from_starting_with_a_placeholder_as_its_s
     assert "SECRET_KEY: moved-to-strongroom" in shop.run_config_without_override("inserted").stdout
 
 
-def test_repair_detects_services_that_lack_the_guard_against_starting_without_secrets(tmp_path):
+def test_repair_plan_lists_migrated_services_that_could_start_without_their_secrets(tmp_path):
     shop = AdoptedProject(tmp_path, SOURCES)
     compose = shop.directory / "compose.yaml"
     compose.write_text(SOURCES["compose.yaml"].replace("@old", "@new"))
@@ -362,7 +362,7 @@ services:
 """
 
 
-def test_adding_the_startup_guard_volume_leaves_existing_volumes_unchanged(tmp_path):
+def test_removing_plaintext_secrets_leaves_the_volumes_of_each_service_unchanged(tmp_path):
     own = "services: {empty: {volumes: !override [./d:/d]}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
     edited = shop.remove_originals()["compose.yaml"]
@@ -377,7 +377,7 @@ def test_adding_the_startup_guard_volume_leaves_existing_volumes_unchanged(tmp_p
 @pytest.mark.parametrize(
     ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
 )
-def test_plaintext_secrets_are_not_removed_if_startup_guard_volume_cannot_be_added(
+def test_plaintext_secrets_are_kept_if_starting_without_override_file_cannot_be_prevented(
     tmp_path, inherits, reason
 ):
     compose = f"""\
@@ -391,7 +391,7 @@ services:
     assert shop.files() == {"compose.yaml": compose}
 
 
-def test_repair_switches_to_shell_wrapper_if_image_cannot_read_a_secret_from_a_file(
+def test_repair_passes_secret_in_a_variable_if_the_image_cannot_read_it_from_a_file(
     tmp_path, monkeypatch
 ):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
@@ -513,7 +513,7 @@ def adopt_scripts(tmp_path, scripts):
     return AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "TOKEN=first-value\n"})
 
 
-def test_rotated_value_is_not_interpreted_by_shell_script(tmp_path):
+def test_shell_metacharacters_in_a_rotated_secret_are_not_interpreted_by_service_scripts(tmp_path):
     scripts = [
         "printf %s ${TOKEN} | /bin/cat",
         "printf %s '${TOKEN}'",
@@ -529,7 +529,7 @@ def test_rotated_value_is_not_interpreted_by_shell_script(tmp_path):
     assert renew_override(shop, shop.override, IMAGES["app"]).notes == []
 
 
-def test_plan_warns_of_script_that_may_run_secret_as_code(tmp_path):
+def test_adopt_warns_about_a_script_that_may_execute_a_secret_as_shell_code(tmp_path):
     scripts = ["eval a ${TOKEN}", "`a ${TOKEN} b`", "cat <<E\n${TOKEN}\nE", "sh -c 'a ${TOKEN}'"]
     shop = adopt_scripts(tmp_path, scripts)
     assert sum("as shell code" in note for note in shop.plan.warnings()) == 2 * len(scripts)
@@ -551,7 +551,7 @@ services:
 """
 
 
-def test_text_surrounding_a_secret_is_copied_to_override_file_only_if_known_not_secret(tmp_path):
+def test_adopt_does_not_copy_text_that_might_be_secret_into_the_override_file(tmp_path):
     shop = AdoptedProject(tmp_path, {"compose.yaml": CONFIGURED})
     templates = [move.templates() for move in shop.plan.adoption.moves]
     assert not re.search("Harbour|swordfish", f"{shop.override}{templates}")
@@ -593,7 +593,7 @@ services:
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_editing_text_that_surrounds_a_secret_updates_override_file_or_causes_a_warning(
+def test_edit_to_a_connection_string_is_copied_to_the_override_file_or_causes_a_warning(
     tmp_path, are_removed
 ):
     def edit(name, *pairs):
@@ -630,7 +630,7 @@ def test_editing_text_that_surrounds_a_secret_updates_override_file_or_causes_a_
     assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
 
 
-def test_override_file_keeps_database_name_that_came_from_same_variable_as_the_password(tmp_path):
+def test_database_url_keeps_its_database_name_if_one_variable_supplied_name_and_password(tmp_path):
     compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
     assert shop.remove_originals()[".env"] == 'PASS=""\n'
@@ -685,7 +685,7 @@ secrets: {outside: {external: true}}
     assert readers == [(f"`{field}` of service web", ("API_TOKEN",), (), prefix)]
 
 
-def test_variables_that_contain_the_same_placeholder_text_get_separate_secrets(tmp_path):
+def test_unrelated_variables_with_the_same_dummy_password_get_separate_secrets(tmp_path):
     compose = """\
 services:
   api:

@@ -157,10 +157,12 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
     await call_db_hook(hooks, HookAction.ROLLBACK, NEW, current)
 
 
-async def test_revoking_old_password_keeps_and_reports_a_password_unknown_to_strongroom(
+async def test_revocation_reports_but_does_not_remove_a_password_unknown_to_strongroom(
     server: Path, tmp_path: Path
 ) -> None:
-    """If a secret starts with a generated value, Strongroom never learns the original password."""
+    """If a secret's first value was generated, Strongroom does not know the password that the
+    MariaDB account had before.
+    """
     hooks = write_hook(server, tmp_path)
     await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
     run_as_root(server, READ_RIGHT)

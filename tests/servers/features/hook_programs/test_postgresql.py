@@ -93,8 +93,8 @@ async def test_each_secret_version_has_its_own_postgresql_role_until_the_version
 async def test_revoking_a_version_does_not_drop_an_unrelated_role_with_a_matching_name(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    """A version's role is named after the start of its value, so a manual value can match another
-    role.
+    """Each secret version has a PostgreSQL role whose name ends with the first characters of the
+    secret value. A manually chosen value could thus yield the name of an unrelated role.
     """
     server.query("CREATE ROLE web_archiver LOGIN PASSWORD 'theirs'")
     server.query("CREATE ROLE web_disabled LOGIN VALID UNTIL '-infinity'")
@@ -121,7 +121,7 @@ async def test_open_database_session_survives_revocation_of_its_password(
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
-async def test_single_role_rotation_sets_new_password_and_rollback_restores_the_old_one(
+async def test_rollback_restores_old_password_if_all_secret_versions_share_one_postgresql_role(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
@@ -201,7 +201,9 @@ def list_version_roles(server: PostgreSQL) -> list[str]:
 async def test_rotation_is_refused_if_pg_hba_would_reject_new_role(
     server: PostgreSQL, tmp_path: Path, has_version: bool
 ) -> None:
-    """A pg_hba.conf rule can cover just one database, so a login to `postgres` proves nothing."""
+    """pg_hba.conf may let the new role into the `postgres` database but not into the application's
+    database. So a trial login to `postgres` alone is not enough.
+    """
     server.query("CREATE DATABASE app OWNER web")
     hooks = write_hook(server, tmp_path)
     if has_version:
@@ -235,7 +237,7 @@ async def test_password_is_reported_as_unverified_if_pg_hba_method_is_trust_or_r
     assert server.admits("web", "second")
 
 
-async def test_hook_that_creates_a_role_per_version_refuses_a_value_without_role_suffix(
+async def test_hook_that_creates_a_role_per_secret_version_refuses_to_rotate_a_plain_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -249,7 +251,7 @@ async def test_hook_that_creates_a_role_per_version_refuses_a_value_without_role
         await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD[::-1])
 
 
-async def test_revoking_a_version_reports_leftover_logins_and_the_sql_to_remove_them(
+async def test_revocation_reports_unmanaged_passwords_that_still_work_with_sql_to_disable_them(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks, lost, pinned = write_hook(server, tmp_path), "l" * 32, "p" * 32

@@ -247,7 +247,7 @@ async def test_aclfile_that_is_a_bind_mount_is_refused(tmp_path: Path) -> None:
         )
 
 
-async def test_rotation_needs_opt_in_on_a_replica_and_warns_on_a_primary_that_has_replicas(
+async def test_rotation_on_a_redis_replica_is_refused_unless_explicitly_allowed(
     tmp_path: Path,
 ):
     (port,) = find_free_ports(1)
@@ -304,7 +304,9 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
 async def test_trial_login_sends_password_unencrypted_only_if_configuration_allows_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To prove that it can detect a leak, the test finally patches out `cleartext_check`."""
+    """As a control, the test ends by disabling this safeguard, and checks that it then detects the
+    unencrypted logins.
+    """
     result, logins = await count_logins_in_clear(tmp_path)
     assert result.checked is False
     assert logins == 0

@@ -127,7 +127,7 @@ async def test_hook_test_command_warns_about_redis_modules_without_rewriting_the
         assert (base / "redis.conf").read_text() != before
 
 
-async def test_hook_test_command_warns_if_config_to_be_rewritten_includes_a_file_of_users(
+async def test_hook_test_command_warns_if_redis_users_are_defined_in_an_included_config_file(
     tmp_path: Path,
 ):
     (tmp_path / "users.conf").write_text("\n".join(USERS))
@@ -136,7 +136,7 @@ async def test_hook_test_command_warns_if_config_to_be_rewritten_includes_a_file
         assert "users" in result.warning
 
 
-async def test_suggested_switch_to_an_acl_file_keeps_requirepass_and_makes_rotation_work(
+async def test_rotation_works_after_moving_redis_users_to_an_acl_file_as_the_error_advises(
     module: Path, tmp_path: Path
 ) -> None:
     users = tmp_path / "users.acl"

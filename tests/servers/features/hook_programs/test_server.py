@@ -87,7 +87,9 @@ def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: by
 
 
 def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
-    """The list of hooks would advise making a password file executable, which would expose it."""
+    """A password file listed as a rotation hook would come with the advice to run `chmod 0755`,
+    which would let everyone read the password.
+    """
     directory = tmp_path / "hooks"
     hooks = write_hook_config(directory, **FIELDS, password_file="login")
     (directory / "login").write_text("x")

@@ -44,7 +44,9 @@ async def test_operator_moved_from_ldap_to_oidc_is_recognised_by_the_configured_
     assert (await cluster.login("robert", preferred_username="bob"))["name"] == "bob"
 
 
-async def test_switch_between_ldap_and_oidc_warns_of_old_logins_and_groups(cluster, directory):
+async def test_switching_between_ldap_and_oidc_warns_that_earlier_logins_stay_valid(
+    cluster, directory
+):
     await directory.login("bob")
     assert (await directory.connect())["warnings"] == []
     for warnings in (await cluster.connect(), (await directory.connect())["warnings"]):

@@ -47,7 +47,7 @@ def test_userinfo_response_adds_claims_but_never_overrides_those_of_the_id_token
         ({"email_verified": True}, {"email": "a@x.org"}, False),
     ],
 )
-def test_email_verified_claim_applies_only_to_the_email_in_the_same_token_or_userinfo(
+def test_email_is_verified_only_if_email_and_email_verified_claims_have_the_same_source(
     own, userinfo, is_verified
 ):
     who = read_claims(own, userinfo)

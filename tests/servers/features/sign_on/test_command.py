@@ -71,7 +71,7 @@ def build_login_handler(authority: ClusterAuthority, name: str) -> Any:
 def test_only_first_login_needs_manager_address(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
-    """Also covers a lost login response, after which the command resends its ID token and key."""
+    """Also checks that the login request is repeated if the manager's response is lost."""
     login = ("operator", "login", "--device")
     assert "--manager ADDRESS" in run(*login).err
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
@@ -93,7 +93,7 @@ def test_only_first_login_needs_manager_address(
     assert files.load("default").operator == "bob"
 
 
-def test_expired_sign_on_fails_with_advice_to_log_in(
+def test_command_run_with_an_expired_login_fails_with_advice_to_log_in_again(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"

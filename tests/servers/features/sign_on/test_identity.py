@@ -51,7 +51,7 @@ async def test_emails_that_map_to_the_same_name_get_separate_operator_accounts(c
         (True, "Bob@example.org", True),
     ],
 )
-async def test_user_keeps_operator_account_at_new_issuer_only_with_same_verified_email(
+async def test_user_keeps_account_after_oidc_issuer_change_only_if_verified_email_is_the_same(
     cluster, monkeypatch, before, email, after
 ):
     await cluster.connect()
@@ -65,7 +65,7 @@ async def test_user_keeps_operator_account_at_new_issuer_only_with_same_verified
     assert await log_in_as(cluster, "1", email, email_verified=after) == BOB
 
 
-async def test_operator_admit_command_links_an_account_to_its_user_at_a_new_issuer(cluster):
+async def test_admin_can_relink_an_account_to_its_user_after_the_oidc_issuer_changes(cluster):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.login("carol")
@@ -128,7 +128,9 @@ async def test_users_keep_their_accounts_when_a_new_client_id_changes_their_oidc
     assert (await cluster.login("mallory", aud="new", oid="c"))["name"] == "mallory-example.org"
 
 
-async def test_suggested_commands_move_a_user_from_a_duplicate_account_to_the_original(cluster):
+async def test_error_messages_guide_an_admin_to_move_a_user_from_duplicate_to_original_account(
+    cluster,
+):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.change_issuer()

@@ -35,7 +35,9 @@ async def connect_with_secret(cluster, **settings):
 
 @pytest.mark.threat("T-155")
 @pytest.mark.control("T-155", without="cluster/features/sign_on/claims.py::is_issued_with")
-async def test_userinfo_is_used_only_if_subject_and_access_token_match(cluster, monkeypatch):
+async def test_userinfo_is_used_only_if_its_subject_and_access_token_match_the_id_token(
+    cluster, monkeypatch
+):
     await cluster.connect(admin_group="root")
     set_userinfo(cluster, sub="another", groups=["root"])
     with pytest.raises(PermissionDenied, match="another person"):
@@ -52,7 +54,7 @@ async def test_userinfo_is_used_only_if_subject_and_access_token_match(cluster, 
     assert (await login(cluster, "of-another-client", at_hash=at_hash))["role"] == "admin"
 
 
-async def test_userinfo_is_needed_only_for_what_the_id_token_lacks(cluster):
+async def test_userinfo_endpoint_is_needed_only_for_claims_that_the_id_token_lacks(cluster):
     await cluster.connect()
     cluster.provider.response_overrides["/userinfo"] = (503, b"")
     assert (await login(cluster, groups=[], email_verified=True))["warning"] == ""

@@ -216,7 +216,7 @@ async def test_fetching_provider_keys_is_rate_limited(cluster: ProviderCluster) 
     )
 
 
-async def test_provider_outage_fails_new_logins_but_keeps_existing_certificate(
+async def test_identity_provider_outage_blocks_new_logins_but_existing_logins_stay_valid(
     cluster: ProviderCluster,
 ) -> None:
     await cluster.connect()

@@ -40,7 +40,9 @@ def test_providers_tls_certificate_is_verified_when_connecting_through_a_proxy(s
     assert provider.requested_paths == []
 
 
-def test_a_provider_that_the_proxy_refuses_is_called_directly(site, monkeypatch):
+def test_identity_provider_is_contacted_directly_if_the_proxy_refuses_the_connection(
+    site, monkeypatch
+):
     provider, proxy, hidden = site
     web, proxy.status = Web(provider.authorities, Clock()), 407
     assert web.find(provider.issuer).issuer == provider.issuer

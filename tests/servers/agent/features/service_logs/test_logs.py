@@ -65,7 +65,7 @@ async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) ->
 async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enabled(
     node: Node, service_id: str
 ) -> None:
-    """A socket in the log directory is not enough: the manager must have enabled the logs."""
+    """The agent must not serve a service's logs just because it finds a socket that offers them."""
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         chunk = await node.request_logs(service_id)
         assert chunk.lines == ()
@@ -97,7 +97,9 @@ async def test_value_that_was_logged_before_it_was_delivered_as_a_secret_is_reda
 
 
 @pytest.mark.threat("T-54")
-async def test_log_lines_are_withheld_when_secret_files_are_gone(node: Node) -> None:
+async def test_log_lines_are_withheld_when_the_secret_files_needed_to_redact_them_are_gone(
+    node: Node,
+):
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "it is hunter22")):
         (node.mount / "..data").unlink()
         assert list_texts(await node.request_logs()) == [WITHHELD.decode()]
@@ -159,7 +161,9 @@ async def test_unresponsive_log_socket_times_out_but_is_not_deleted(node: Node) 
 async def test_log_cursor_does_not_advance_after_truncated_response_from_a_log_socket(
     node: Node, size: int
 ):
-    """A request without a cursor still returns the lines from the service's other log sockets."""
+    """Each program of a service has its own log socket. If one response is truncated, a request
+    with a cursor fails, but a request without a cursor returns the other programs' lines.
+    """
     cursor_s = node.now() - 5
     with (
         serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")),
@@ -204,7 +208,7 @@ async def test_directory_named_like_a_log_socket_does_not_break_reading_of_logs(
         assert list_texts(await node.request_logs()) == ["a"]
 
 
-async def test_flood_of_log_requests_does_not_affect_other_service(node: Node) -> None:
+async def test_flood_of_log_requests_for_one_service_does_not_block_logs_of_another(node: Node):
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
             node.logs.handle_request(3, LogRequest(5, WEB, 10))

@@ -102,7 +102,7 @@ async def test_mount_is_refused_until_the_service_has_all_its_files(config, mana
         assert await try_mount(config) == ""
 
 
-async def test_volume_with_expired_file_is_refused_also_after_agent_restart(config) -> None:
+async def test_mounting_a_volume_with_an_expired_secret_is_refused_even_after_agent_restart(config):
     assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
     async with serve_peer(TlsPeer(assigned)) as manager:
@@ -176,7 +176,7 @@ async def test_agent_starts_only_containers_that_failed_to_mount_a_strongroom_vo
         await poll_until(lambda: engine.containers["broken"].status == "running")
 
 
-async def test_container_start_is_retried_so_its_plugin_not_found_error_becomes_advice_to_unlock(
+async def test_agent_retries_container_that_failed_to_start_because_volume_plugin_was_missing(
     config, engine
 ):
     async with serve_peer(TlsPeer()) as manager:
@@ -236,7 +236,7 @@ async def test_container_that_mounts_one_file_of_a_volume_is_not_started_until_t
         await poll_until(lambda: container.status == "running")
 
 
-async def test_stopping_agent_still_serves_unmount_while_docker_shuts_down(
+async def test_agent_delays_its_exit_to_serve_unmount_requests_while_docker_shuts_down(
     config, manager, engine, monkeypatch
 ) -> None:
     monkeypatch.setattr(plugin, "ENGINE_STOP_S", 600.0)

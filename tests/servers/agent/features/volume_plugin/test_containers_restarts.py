@@ -164,7 +164,7 @@ async def test_container_that_stops_while_docker_hangs_is_not_restarted(node) ->
     assert node.restarted == ["b", "c"]
 
 
-async def test_file_change_during_restarts_adds_no_second_restart_for_containers_still_queued(node):
+async def test_container_queued_for_restart_is_restarted_only_once_if_secrets_change_again(node):
     node.on_restart = lambda _: node.restarted == ["a"] and node.containers.notify([VOLUME])
     async with node.run_agent():
         await node.change_files()
@@ -213,7 +213,7 @@ async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(n
     assert "a" not in node.restarted
 
 
-async def test_restart_blocked_by_missing_files_is_not_reported_as_failed(node) -> None:
+async def test_container_restart_blocked_by_missing_secret_files_is_not_reported_as_failed(node):
     node.fail_start_of_a("strongroom: volume shop_red is held: its lease has ended")
     async with node.run_agent():
         await node.change_files()
@@ -229,7 +229,7 @@ async def test_sidecar_is_restarted_once_after_container_whose_network_it_shares
 
 
 @pytest.mark.threat("T-215")
-async def test_sidecar_is_not_restarted_if_it_is_one_off_or_stopped_or_unaffected(node) -> None:
+async def test_sidecar_is_not_restarted_if_it_is_one_off_or_stopped_or_its_network_is_intact(node):
     node.join_networks(job="a", stopped="a", b="owner", behind="b", via_host="c", x="y", y="x")
     node.modes["c"] = HostConfig("host")
     node.one_off.add("job")
@@ -239,7 +239,7 @@ async def test_sidecar_is_not_restarted_if_it_is_one_off_or_stopped_or_unaffecte
     assert node.restarted == ["a", "b", "c"]
 
 
-async def test_sidecar_that_appears_during_container_restart_is_restarted(node) -> None:
+async def test_sidecar_started_while_its_main_container_restarts_is_restarted_too(node) -> None:
     node.on_restart = lambda _: node.join_networks(x="a")
     async with node.run_agent():
         await node.change_files()
@@ -258,7 +258,9 @@ async def test_sidecar_restart_waits_until_main_container_restart_succeeds(node)
 
 
 @pytest.mark.parametrize("error", [Unavailable, Conflict])
-async def test_restarted_agent_retries_failed_restart_of_running_sidecar(node, error) -> None:
+async def test_failed_restart_of_a_sidecar_container_is_retried_after_the_agent_restarts(
+    node, error
+):
     def refuse_sidecars(name: str) -> None:
         if name in node.modes:
             raise error("no")
@@ -290,7 +292,9 @@ async def test_sidecar_is_restarted_again_when_main_container_recovers_from_cras
     assert node.restarted == ["a", "x", "b", "c", "x"]
 
 
-async def test_crashed_container_and_its_sidecar_are_still_reported_after_secret_rollback(node):
+async def test_secret_rollback_does_not_clear_the_error_about_a_crashed_container_and_its_sidecar(
+    node,
+):
     node.modes["b"] = HostConfig(pid_mode="container:a")
     async with node.run_agent():
         await node.change_files()

@@ -13,7 +13,9 @@ from strongroom.agent.host import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
 
-async def test_restarted_agent_signals_container_that_was_still_starting(tmp_path, monkeypatch):
+async def test_restarted_agent_sends_pending_on_change_signal_once_container_has_a_handler(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(containers, "AGAIN_S", 0.0)
     volume = Volume(name="shop_red", service="red", signal="USR1")
     program = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)

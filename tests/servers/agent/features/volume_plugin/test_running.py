@@ -57,7 +57,9 @@ def machine():
 
 @pytest.mark.threat("T-215")
 @pytest.mark.control("T-215", without="agent/features/volume_plugin/running.py::_is_inherited")
-def test_container_that_mounts_only_parent_directory_is_not_a_volume_user(machine, monkeypatch):
+def test_container_that_mounts_only_the_parent_of_a_volume_does_not_count_as_using_it(
+    machine, monkeypatch
+):
     app = machine.start("app", OWN_PIDS, VOLUME)
     both = machine.start("both", OWN_PIDS, f"{VOLUME}; {MONITOR}")
     monitor = machine.start("monitor", OWN_PIDS, MONITOR)

@@ -50,7 +50,9 @@ async def _admit_all(_gate, _volume) -> str:
 @pytest.mark.control(
     "T-117", without="agent/features/volume_plugin/signed_images.py::ImageGate.find_refusal"
 )
-async def test_unsigned_image_gets_no_mount(node: Node, monkeypatch) -> None:
+async def test_container_with_unsigned_image_cannot_mount_the_secrets_volume(
+    node: Node, monkeypatch
+):
     node.store(build_team(GOOD))
     async with node.run_agent():
         assert await node.start("web", GOOD) == ""
@@ -96,12 +98,11 @@ async def test_image_may_mount_volume_if_its_manifest_or_its_multi_platform_inde
 
 
 @pytest.mark.parametrize(("before", "after"), [({}, {"web": AMD64}), ({"web": AMD64}, {})])
-async def test_withdrawing_signature_wipes_volume_even_if_docker_now_reports_other_image_digests(
+async def test_withdrawing_image_signature_wipes_volume_even_if_reported_image_digests_changed(
     node, before, after
 ) -> None:
-    """Only some versions of Docker and the agent know an image's manifest digest.
-
-    So that digest can appear or vanish while a container runs.
+    """The digests reported for a running container's image can change, because only some versions
+    of Docker and of the agent include the manifest digest.
     """
     node.store(build_team(GOOD))
     node.manifests = before
@@ -132,7 +133,9 @@ async def test_withdrawing_image_signature_wipes_volume_and_signing_again_refill
         assert await node.fetch_fault() == ""
 
 
-async def test_withdrawn_signature_wipes_volume_of_suspended_service_or_offline_node(node: Node):
+async def test_image_signature_withdrawal_wipes_volume_despite_a_service_error_or_agent_downtime(
+    node: Node,
+):
     node.store(build_team(GOOD))
     async with node.run_agent():
         await node.start("web", GOOD)
@@ -149,7 +152,7 @@ async def test_withdrawn_signature_wipes_volume_of_suspended_service_or_offline_
 @pytest.mark.control(
     "T-118", without="agent/features/volume_plugin/signed_images.py::ImageGate.decide_access"
 )
-async def test_secret_with_signing_policy_never_reaches_unverified_container(
+async def test_secret_that_requires_signed_images_never_reaches_a_container_with_unverified_image(
     node: Node, monkeypatch
 ) -> None:
     both = [("a", 1), ("b", 1)]
@@ -364,7 +367,9 @@ async def test_health_and_on_change_commands_do_not_run_if_service_requires_sign
 
 
 async def test_volume_gets_new_files_when_its_service_is_recreated_under_the_same_name(node: Node):
-    """A recreated service is easy to miss, as its tmpfs usually gets the old device number."""
+    """The new service's tmpfs usually gets the same device number as the old one, so the agent
+    could mistake it for the old tmpfs.
+    """
     node.store()
     async with node.run_agent():
         await node.start("web", GOOD)

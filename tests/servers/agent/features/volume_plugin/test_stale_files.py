@@ -84,7 +84,7 @@ async def node(config: AgentConfig) -> AsyncIterator[Node]:
             yield Node(manager, response["Mountpoint"])
 
 
-async def test_bind_mounted_file_is_reported_stale_only_after_its_own_rotation(node):
+async def test_bind_mounted_secret_file_is_reported_stale_only_after_that_secret_is_rotated(node):
     async with node.run_container('touch "my key"; mount --bind "$V/a" "my key"') as seen:
         await node.wait_for_report(1, "")
         await node.rotate(a=1, b=2)
@@ -102,7 +102,9 @@ async def test_bind_mounted_data_directory_is_reported_stale_after_rotation(node
         await node.wait_for_report(0, "stale files (subpath)")
 
 
-async def test_file_hidden_by_another_mount_is_reported_only_for_that_container(node):
+async def test_secret_file_hidden_by_a_mount_is_reported_only_for_the_container_with_that_mount(
+    node,
+):
     whole = 'mkdir all; mount --bind "$V" all'
     async with (
         node.run_container(whole),
@@ -116,7 +118,7 @@ async def test_file_hidden_by_another_mount_is_reported_only_for_that_container(
 
 
 @pytest.mark.parametrize("cause", list(Cause))
-def test_error_message_about_stale_files_fits_the_length_limit_including_its_advice(cause):
+def test_error_about_many_stale_files_is_shortened_without_losing_its_repair_command(cause):
     found = [UnreadFile(f"{number:064x}"[::-1], cause, "t" * 128) for number in range(1000)]
     text = describe_unread_files(found, is_restarting=False)
     assert len(text) <= ERROR_LENGTH

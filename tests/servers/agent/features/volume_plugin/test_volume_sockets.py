@@ -103,7 +103,7 @@ async def test_a_volume_has_no_socket_by_default(node):
 @pytest.mark.control(
     "T-168", without="agent/features/volume_plugin/volumes.py::find_copied_service"
 )
-async def test_unsigned_container_gets_secrets_from_socket_only_if_safety_check_is_patched_out(
+async def test_volume_socket_stops_serving_secrets_when_the_image_signature_is_withdrawn(
     node, monkeypatch
 ):
     node.store(build_team(GOOD))

@@ -55,12 +55,11 @@ async def test_volume_has_current_files_of_service_with_requested_owner_and_mode
         assert not (path / "b").exists()
 
 
-async def test_volume_file_owner_is_shifted_under_userns_remap(
+async def test_uid_and_gid_of_volume_files_are_offset_when_docker_uses_userns_remap(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """The agent finds the Docker daemon by its open metadata.db, so the test opens that file.
-
-    This lets the test pose as a daemon that runs with `userns-remap`.
+    """The test poses as a Docker daemon with `userns-remap` by opening a file named metadata.db,
+    because the agent recognises the daemon by that open file.
     """
     data = config.data_dir / "100000.200000" / "volumes"
     async with run_agent(config):
@@ -172,7 +171,7 @@ async def test_expiry_of_one_secret_keeps_the_other_files_even_if_volume_is_near
 
 
 @pytest.mark.threat("T-210")
-async def test_volume_update_that_hits_a_read_error_still_erases_secret_removed_from_service(
+async def test_secret_removed_from_a_service_is_erased_from_its_volume_despite_a_read_error(
     config: AgentConfig,
     manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
@@ -223,7 +222,9 @@ async def test_volume_and_its_files_survive_agent_restart(config: AgentConfig, m
 
 
 @pytest.mark.parametrize("is_taken_over", [False, True])
-async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_taken_over):
+async def test_agent_deletes_plugin_socket_at_exit_unless_another_listener_has_replaced_it(
+    config, manager, is_taken_over
+):
     async with run_agent(config):
         await mount_volume(config)
         if is_taken_over:
@@ -246,7 +247,7 @@ async def test_volume_with_allow_empty_option_is_mounted_empty_and_filled_later(
         await poll_until((path / "a").exists)
 
 
-async def test_waiting_mount_succeeds_when_files_arrive_and_fails_when_agent_stops(
+async def test_mount_request_waits_until_the_secret_files_arrive_or_the_agent_stops(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
@@ -333,7 +334,7 @@ while :; do sleep 0.05; done
 """A script that simulates a container: it mounts the volume and records each SIGUSR1."""
 
 
-async def test_container_is_signalled_after_rotation_and_reported_to_manager(
+async def test_container_that_uses_a_volume_is_signalled_after_a_secret_rotation(
     config: AgentConfig, manager: TlsPeer, tmp_path: Path
 ) -> None:
     async with run_agent(config):

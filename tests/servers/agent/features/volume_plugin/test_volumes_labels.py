@@ -74,7 +74,7 @@ async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
         assert (path / "a").read_bytes() == A_2
 
 
-async def test_agent_keeps_service_labels_that_an_older_manager_omits_until_the_spec_changes(
+async def test_agent_keeps_labels_of_an_unchanged_service_if_an_older_manager_omits_them(
     config, manager
 ):
     async with run_agent(config):
@@ -88,7 +88,9 @@ async def test_agent_keeps_service_labels_that_an_older_manager_omits_until_the_
 
 
 @pytest.mark.threat("T-146")
-async def test_commands_refuse_service_without_required_label(config, manager) -> None:
+async def test_agent_commands_refuse_a_service_that_lacks_the_label_given_in_the_label_flag(
+    config, manager
+):
     async def run(verb, *words):
         command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
         return await wait_for_exit(command)

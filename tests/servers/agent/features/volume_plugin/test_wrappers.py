@@ -23,7 +23,7 @@ AS_FILE = (Variable("PASSWORD", SECRET, setting="PASSWORD_FILE"),)
         ({"command": (SECRET,), "entrypoint": ()}, None),
     ],
 )
-def test_templates_for_file_settings_or_health_checks_are_not_taken_for_entrypoint_wrapper(
+def test_entrypoint_wrapper_detection_ignores_templates_generated_for_other_purposes(
     tmp_path, fields, expected
 ):
     templates = Move("web", "shop-web", "/run/secrets", **fields).templates()

@@ -136,10 +136,12 @@ async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> No
 
 
 @pytest.mark.parametrize("in_dev", [False, True])
-async def test_fork_server_loads_from_pythonpath_and_survives_package_deletion(
+async def test_fork_server_keeps_working_after_its_package_is_deleted_from_pythonpath(
     commands, monkeypatch, tmp_path, request, in_dev
 ) -> None:
-    """The agent's container image has Strongroom on PYTHONPATH, and upgrades replace its files."""
+    """In the agent's container image, Strongroom is loaded from PYTHONPATH. An upgrade can replace
+    the package's files while the fork server runs.
+    """
     if in_dev:
         request.getfixturevalue("unisolated")
     package = tmp_path / "strongroom"
@@ -166,7 +168,9 @@ async def test_fork_server_imports_only_strongroom_from_pythonpath(commands, mon
 async def test_fork_server_memory_contains_no_secrets_or_credentials_or_command_lines(
     commands, monkeypatch
 ):
-    """The test process plays the agent: it has these data in memory, and must not pass them on."""
+    """The agent has secrets and credentials in memory, which its fork server must not inherit. Here
+    the test process stands in for the agent.
+    """
     needles = value, credential, word = b"red-value", b"credential-7c1e", b"word-of-red-51b0"
     monkeypatch.setenv("API_TOKEN", credential.decode())
     script = f"cat /run/secrets/db && cat /run/secrets/db >&2 # {word.decode()}"

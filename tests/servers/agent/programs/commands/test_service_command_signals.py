@@ -127,7 +127,7 @@ async def test_background_processes_of_command_are_killed_when_it_ends(
     assert server.returncode is None
 
 
-async def test_checking_that_a_previously_found_program_still_runs_does_not_scan_all_processes(
+async def test_liveness_check_of_a_program_with_known_pid_does_not_scan_all_processes(
     node: Node, server: asyncio.subprocess.Process, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]

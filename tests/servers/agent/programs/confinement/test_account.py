@@ -55,7 +55,9 @@ async def test_passwd_entry_is_read_only_and_hidden_from_host_and_other_services
 
 
 @pytest.mark.parametrize(("given", "home"), [("/srv/a", "/srv/a"), ("/a:b", HOME), ("/\nb", HOME)])
-async def test_passwd_entry_uses_valid_home_from_env_flag(node, given, home):
+async def test_passwd_entry_uses_home_directory_from_env_flag_if_the_path_is_valid(
+    node, given, home
+):
     flags = ("--env", f"HOME={given}", "--env", "USER=own")
     assert (
         await wait_for_exit(await start(node, "echo ~red $USER", *flags))

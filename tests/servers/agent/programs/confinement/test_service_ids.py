@@ -40,7 +40,7 @@ def test_service_with_unused_uid_and_gid_is_accepted_unchanged() -> None:
 
 
 @pytest.mark.threat("T-61")
-def test_uid_clash_with_local_user_blocks_new_service_but_only_commands_of_existing_one() -> None:
+def test_uid_clash_with_local_user_disables_health_and_on_change_commands_of_a_service() -> None:
     assert "account ann" in with_allowed_ids(OWN, False, TAKEN).fault
     for known, there in ((OWN, True), (RED, False), (RED, True)):
         found = with_allowed_ids(known, there, TAKEN)
@@ -109,7 +109,9 @@ async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Pat
 async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_repeated(
     tmp_path: Path, facts: Facts
 ) -> None:
-    """If late results were dropped, a node with slow lookups would run no service commands."""
+    """A service's health and on-change commands run only after its uid has been looked up. If late
+    results were dropped, a node with slow lookups would never run them.
+    """
     goes_on = threading.Event()
     lookups: list[object] = []
 
@@ -132,8 +134,12 @@ async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_re
     assert len(lookups) == 1
 
 
-async def test_late_result_of_account_lookup_is_cleared_even_if_no_service_remains(tmp_path: Path):
-    """A result left pending would make the agent recheck uids and message the manager endlessly."""
+async def test_late_result_of_account_lookup_is_consumed_even_if_all_services_were_removed(
+    tmp_path: Path,
+):
+    """A pending lookup result makes the agent recheck its services' uids and report to the manager.
+    If the result stayed pending, that would repeat endlessly.
+    """
     goes_on = threading.Event()
 
     def look_up(_: object) -> Facts:

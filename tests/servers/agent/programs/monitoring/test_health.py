@@ -43,7 +43,7 @@ def test_service_without_health_check_is_never_checked() -> None:
     assert watch.start_due(1e9) == ()
 
 
-def test_health_check_is_due_one_interval_after_change_or_previous_check() -> None:
+def test_health_check_is_due_one_interval_after_service_is_added_or_last_check_ends() -> None:
     watch = watch_services(build_service())
     assert watch.start_due(1.9) == ()
     (basis,) = watch.start_due(2.0)
@@ -53,7 +53,7 @@ def test_health_check_is_due_one_interval_after_change_or_previous_check() -> No
     assert watch.start_due(62.0) == (basis,)
 
 
-def test_first_successful_check_reports_healthy_once() -> None:
+def test_healthy_service_is_reported_only_after_its_first_successful_check() -> None:
     watch = watch_services(build_service())
     assert watch.reports(1) == ()
     run_check(watch, 2.0, GOOD)
@@ -88,7 +88,7 @@ def test_health_is_reported_again_on_new_connection() -> None:
     assert watch.reports(2) == ()
 
 
-def test_rotation_resets_health_and_ignores_result_of_running_check() -> None:
+def test_secret_rotation_discards_results_of_earlier_and_running_health_checks() -> None:
     watch = watch_services(build_service())
     run_check(watch, 2.0, BAD)
     run_check(watch, 4.0, BAD)
@@ -134,7 +134,7 @@ def test_service_spec_change_resets_health() -> None:
     assert [report.spec_number for report in watch.reports(1)] == [2]
 
 
-def test_adding_service_keeps_health_and_schedule_of_others() -> None:
+def test_adding_a_service_keeps_health_status_and_check_schedule_of_other_services() -> None:
     watch = watch_services(build_service())
     run_check(watch, 2.0, GOOD)
     assert watch.follow([build_service(), build_service("blue")], 3.0) == ()

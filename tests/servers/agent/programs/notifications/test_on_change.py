@@ -137,10 +137,12 @@ async def test_failed_on_change_notification_is_reported_to_manager(config: Agen
             await poll_until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
-async def test_unresolved_on_change_failure_is_reported_again_after_each_service_spec_change(
+async def test_failed_on_change_command_is_reported_again_after_the_service_is_updated(
     config: AgentConfig,
 ) -> None:
-    """A spec change makes the manager forget a failed notification, though it is unresolved."""
+    """Updating a service makes the manager forget that its on-change command failed, so the agent
+    must repeat the report.
+    """
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
     )
@@ -167,7 +169,7 @@ async def test_unresolved_on_change_failure_is_reported_again_after_each_service
         assert notified[2:] == [OnChangeResult(RED, (VersionKey("a", 2),))]
 
 
-async def test_failed_command_runs_again_until_it_succeeds(config, monkeypatch):
+async def test_failed_on_change_command_is_retried_until_it_succeeds(config, monkeypatch):
     monkeypatch.setattr(on_change, "FIRST_RETRY_S", 0.1)
     with reachable_directory() as shared:
         shared.chmod(0o777)
@@ -271,7 +273,7 @@ async def test_signal_queued_for_removed_service_is_not_sent_to_new_service_with
     assert done.code == 0
 
 
-async def test_agent_outlives_a_command_that_cannot_be_started(
+async def test_agent_keeps_running_if_an_on_change_command_cannot_be_started(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Starting a command can fail, for example when the machine's process limit is reached."""

@@ -155,7 +155,7 @@ async def test_periodic_check_revokes_nobody_if_ldap_search_account_lacks_read_p
 @pytest.mark.control(
     "T-162", without="cluster/features/sign_on/ldap/reader.py::Reader.proves_person_gone"
 )
-async def test_users_hidden_by_ldap_acl_lose_access_only_if_deletion_check_is_patched_out(
+async def test_users_hidden_by_an_ldap_acl_are_not_mistaken_for_deleted_users(
     cluster, office, monkeypatch
 ):
     cluster.server.restart(access=BLIND["people"])

@@ -96,7 +96,9 @@ async def test_an_empty_password_is_refused_before_any_connection(cluster):
 @pytest.mark.control(
     "T-158", without="cluster/features/sign_on/ldap/connection.py::Connection.bind"
 )
-async def test_login_needs_exactly_one_matching_entry_and_its_password(cluster, monkeypatch):
+async def test_login_requires_a_name_that_matches_exactly_one_ldap_user_and_the_correct_password(
+    cluster, monkeypatch
+):
     server = cluster.server
     server.add_person("u1190")
     server.add_person("twin")
@@ -250,7 +252,7 @@ async def test_repeated_login_request_gets_the_same_certificate(cluster):
     assert await login(*request) == await login(*request)
 
 
-async def test_wrong_settings_are_refused_with_the_reason_and_change_nothing(cluster):
+async def test_invalid_ldap_settings_are_refused_with_an_explanation_and_not_saved(cluster):
     cluster.server.add_person("bob")
     await cluster.connect()
     closed = f"ldaps://127.0.0.1:{find_free_ports(1)[0]}"

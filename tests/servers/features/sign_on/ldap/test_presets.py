@@ -77,7 +77,9 @@ async def test_active_directory_primary_group_grants_access_only_with_full_schem
 
 
 @pytest.mark.threat("T-162")
-async def test_user_in_unreadable_ou_keeps_access_even_if_only_in_a_primary_group(cluster, samba):
+async def test_user_with_only_a_primary_group_keeps_access_when_their_ou_becomes_unreadable(
+    cluster, samba
+):
     hidden, emptied = samba.add_unit("unseen"), samba.add_unit("left")
     samba.add_person("quinn", hidden)
     samba.add_group("Left", rita := samba.add_person("rita", emptied))
@@ -104,9 +106,7 @@ async def test_a_group_may_have_any_character_in_its_name(cluster, samba):
     assert len(cluster.get_access(login)) == len(names)
 
 
-async def test_login_names_with_and_without_domain_share_one_operator_and_failed_login_limit(
-    cluster, samba
-):
+async def test_login_names_with_and_without_domain_count_as_the_same_user(cluster, samba):
     dn = samba.add_person("tom")
     samba.change(dn, "replace", "userPrincipalName", "t.smith@example.com")
     await cluster.connect(max_failures=3)
@@ -130,7 +130,9 @@ async def test_login_names_with_and_without_domain_share_one_operator_and_failed
             await cluster.login(name)
 
 
-async def test_domain_qualified_login_is_refused_without_name_attribute(cluster, samba):
+async def test_login_with_domain_prefix_is_refused_if_user_lacks_the_configured_name_attribute(
+    cluster, samba
+):
     samba.change(samba.add_person("uma"), "add", "mail", "uma@example.net")
     samba.add_person("vic")
     await cluster.connect(name_attribute="mail")

@@ -97,7 +97,7 @@ async def test_posix_group_membership_is_matched_by_unique_uid_attribute_not_by_
 
 
 @pytest.mark.threat("T-162")
-async def test_admin_keeps_role_if_group_membership_is_unreadable_but_loses_it_if_deleted(cluster):
+async def test_admin_is_demoted_if_group_membership_is_deleted_but_not_if_it_is_unreadable(cluster):
     server = cluster.server
     server.add_person("bob")
     await cluster.connect(
@@ -127,7 +127,7 @@ async def test_empty_group_can_be_configured_and_filled_later(cluster):
     assert cluster.get_access(await cluster.login("bob")) == {"admin"}
 
 
-async def test_following_the_advice_in_the_empty_posix_group_warning_lets_a_member_log_in(cluster):
+async def test_warning_about_an_empty_posix_group_gives_working_steps_to_enable_logins(cluster):
     cluster.server.add_person("bob")
     later = add_posix_group(cluster.server, "later")
     (warning,) = (await cluster.connect(required_groups=[later]))["warnings"]
@@ -205,7 +205,7 @@ async def test_dry_run_of_new_settings_lists_users_who_would_lose_access_but_rev
 @pytest.mark.control("T-195", without="cluster/features/sign_on/ldap/subjects.py::_name_scope")
 @pytest.mark.parametrize("changed", ["id_attribute", "base"])
 @pytest.mark.parametrize("is_scoped", [True, False])
-async def test_same_ldap_id_maps_to_another_operator_after_search_base_or_id_attribute_changes(
+async def test_user_with_same_ldap_id_cannot_take_over_an_account_after_search_settings_change(
     cluster, monkeypatch, changed, is_scoped
 ):
     if not is_scoped:
@@ -242,7 +242,9 @@ async def test_changing_user_filter_does_not_let_ldap_user_with_same_id_take_ove
     assert cluster.get_access(bob) is None
 
 
-async def test_admit_command_relinks_operator_to_ldap_entry_after_id_attribute_changes(cluster):
+async def test_admin_can_relink_an_operator_to_their_ldap_entry_after_the_id_attribute_changes(
+    cluster,
+):
     add_account(cluster.server, "bob")
     await cluster.connect(full_schema=True)
     before = await cluster.login("bob")

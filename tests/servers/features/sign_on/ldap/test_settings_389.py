@@ -9,7 +9,7 @@ from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 pytestmark = pytest.mark.needs_root
 
 
-async def test_suggested_sign_on_flags_find_users_and_groups_of_389_directory_server(
+async def test_login_to_389_directory_server_works_with_the_flags_that_the_setup_error_suggests(
     ds389, tmp_path, seed
 ):
     nora = ds389.add_person("nora", gid=7000)

@@ -69,7 +69,9 @@ async def test_user_loses_access_if_account_is_locked_or_deleted_or_its_role_is_
 
 
 @pytest.mark.threat("T-161")
-async def test_inactivity_ends_access_under_global_or_per_account_policy(cluster, server):
+async def test_user_loses_access_after_exceeding_global_or_per_account_inactivity_limit(
+    cluster, server
+):
     dn, policy = server.add_person("carol"), f"cn=strict,{SUFFIX}"
     login = await cluster.login("carol")
     server.change(dn, "replace", "lastLoginTime", format_days_from_now(-31))
@@ -126,7 +128,9 @@ async def test_unreadable_account_status_attribute_is_reported_and_user_keeps_ac
         assert outcome == USABLE._replace(doubt=doubt)
 
 
-async def test_account_becomes_inactive_long_after_its_password_expires(cluster, server):
+async def test_account_is_inactive_once_its_password_has_been_expired_beyond_the_inactivity_limit(
+    cluster, server
+):
     dn = server.add_person("fred")
     login = await cluster.login("fred")
     names = {"stateAttrName": "noSuchAttribute", "altStateAttrName": "passwordExpirationTime"}

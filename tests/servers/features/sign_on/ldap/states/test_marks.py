@@ -26,7 +26,7 @@ def has_ended(values):
         ("nsAccountLock", "TRUE", "false"),
     ],
 )
-def test_account_becomes_unusable_exactly_at_the_limit_in_its_expiry_or_lock_attribute(
+def test_ldap_expiry_and_lock_attributes_disable_an_account_exactly_at_their_boundary_value(
     attribute, ended, usable
 ):
     assert has_ended({attribute: ended}) is True

@@ -111,7 +111,7 @@ async def login(cluster):
 
 @pytest.mark.threat("T-161")
 @pytest.mark.parametrize("state", STATES)
-async def test_only_disabled_expired_or_inactive_account_loses_certificate(
+async def test_login_certificate_is_revoked_only_if_ldap_account_is_disabled_expired_or_inactive(
     cluster, slapd, login, state
 ):
     account, policy, expected = STATES[state]
