@@ -206,11 +206,13 @@ class ControlLab:
         return DutyHolder(self.store, self.clock, principal, guarded, lambda: self.alive)
 
     def duty(self) -> PlacementDuty:
-        """Return a new placement job for this manager."""
+        """Return a new instance of the background job that assigns tasks to nodes."""
         return PlacementDuty(self.holder())
 
     async def run_rounds(self, duty: PlacementDuty, rounds: int = 3) -> None:
-        """Run several rounds of the placement job; three usually finish all pending work."""
+        """Run the job that assigns tasks to nodes `rounds` times. Three runs usually finish its
+        work.
+        """
         for _ in range(rounds):
             duty.look_again()
             await duty.round()

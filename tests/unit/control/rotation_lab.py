@@ -64,7 +64,7 @@ class RotationLab:
         return [str(row["why"]) for row in found]
 
     async def apply(self) -> None:
-        """Report that the node has the primary version, then run the placement job."""
+        """Report that the node has the secret's primary version, then advance the rollout."""
         await self.control.report_mounted("web", self.node_id, {"db": self.secret.primary.number})
         await self.control.run_rounds(self.control.duty())
 

@@ -131,7 +131,7 @@ def test_certificate_is_refused_unless_it_has_the_clusters_trust_domain() -> Non
             principal_of(build_caller(Kind.NODE), view)
 
 
-def test_only_an_operators_own_certificate_is_told_that_their_account_awaits_approval() -> None:
+def test_suspended_operator_is_told_why_only_if_their_certificate_serial_matches() -> None:
     view = build_store_view(
         build_cluster_record(), build_operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED)
     )
@@ -148,7 +148,7 @@ def build_team(name: str, grants: dict[str, Level], **levels: dict[str, Level]) 
 
 
 @pytest.mark.parametrize("role", OperatorRole)
-def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> None:
+def test_team_grants_apply_only_to_the_deployer_and_member_roles(role: OperatorRole) -> None:
     view = build_store_view(
         build_cluster_record(), build_operator(role), build_team("reds", {"team=red": Level.USE})
     )
@@ -165,7 +165,7 @@ def test_operator_rights_returns_a_principal_with_a_role_but_no_identity() -> No
     assert principal.name == ""
 
 
-def test_member_gets_the_highest_grant_of_their_teams_capped_by_their_membership_level() -> None:
+def test_member_gets_the_highest_team_grant_that_their_membership_level_allows() -> None:
     operator = msgspec.structs.replace(build_operator(OperatorRole.MEMBER), groups=("staff",))
     teams = [
         build_team(

@@ -183,7 +183,7 @@ def test_only_managers_may_perform_background_jobs() -> None:
         assert not duties & list_allowed_actions(role)
 
 
-def test_joining_manager_may_only_become_active() -> None:
+def test_joining_manager_has_no_permission_except_to_activate_itself() -> None:
     assert list_allowed_actions(Role.JOINING_MANAGER) == {"manager.activate"}
 
 
@@ -226,7 +226,7 @@ def test_audit_entry_names_caller_action_resource_and_outcome() -> None:
 
 
 @pytest.mark.threat("T-06")
-def test_denied_node_gets_only_the_default_message() -> None:
+def test_node_that_is_denied_an_action_gets_only_a_generic_error_message() -> None:
     with pytest.raises(PermissionDenied) as denied:
         authorize(EVERYONE[Role.NODE], Action.SECRET_LIST, Resource("secret"), NOW)
     assert denied.value.message == PermissionDenied.default_message
@@ -266,7 +266,7 @@ RED = ("team", "red")
 OF_ANOTHER = replace(BEST_CASE, owner="other")
 
 
-def test_admin_root_manager_and_backup_roles_have_exactly_the_listed_actions() -> None:
+def test_admin_local_root_manager_and_backup_roles_have_exactly_their_specified_permissions():
     assert list_allowed_actions(Role.ADMIN) == set(Action) - set(NOT_FOR_ADMINS.split())
     assert list_allowed_actions(Role.LOCAL_ROOT) == set(FOR_ROOT.split())
     assert list_allowed_actions(Role.MANAGER) == set(FOR_MANAGERS.split())
@@ -364,7 +364,7 @@ def test_denied_creation_names_the_labels_that_would_allow_it(role: Role, action
 @pytest.mark.parametrize(
     "action", ["signing-key.add", "signing-key.remove", "image.sign", "image.withdraw"]
 )
-def test_denied_access_to_another_operators_key_or_signature_is_not_blamed_on_labels(action: str):
+def test_denial_of_a_signing_action_says_that_operators_manage_only_their_own_keys(action: str):
     assert "your own keys" in get_denial_message(Role.DEPLOYER, Action(action))
 
 
@@ -388,7 +388,7 @@ def test_denial_gives_no_advice_if_no_operator_may_perform_the_action() -> None:
     assert get_denial_message(Role.ADMIN, Action.KEY_DROP).endswith(Action.KEY_DROP.value)
 
 
-def test_advice_for_a_member_without_identity_uses_a_placeholder_name() -> None:
+def test_command_suggested_in_a_denial_has_a_placeholder_if_the_member_name_is_unknown() -> None:
     assert "--member NAME`" in get_denial_message(Role.MEMBER, Action.SECRET_REMOVE, identity=None)
 
 

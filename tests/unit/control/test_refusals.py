@@ -88,7 +88,7 @@ async def test_stopping_manager_writes_pending_refusals_to_the_audit(lab: Contro
     assert [entry.count for entry in await read_audit(lab) if not entry.allowed] == [1]
 
 
-async def test_cancelled_flush_loses_no_refusal(lab: ControlLab) -> None:
+async def test_refused_request_still_reaches_the_audit_log_after_a_cancelled_flush(lab: ControlLab):
     with pytest.raises(PermissionDenied):
         await lab.nodes.remove(lab.context(AUDITOR), "n1")
     flushing = asyncio.create_task(lab.refusals.flush(lab.store))

@@ -64,10 +64,12 @@ async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: Con
     assert list_token_names(lab) == ["", ""]
 
 
-async def test_background_write_of_a_field_too_new_for_the_store_fails_as_a_bug_not_a_conflict(
+async def test_background_write_of_a_field_too_new_for_the_store_raises_invariant_violation(
     lab: ControlLab,
 ):
-    """Background jobs treat `Conflict` as routine, so it would hide a missing format check."""
+    """Writing such a field means that a store format check is missing. Raising `Conflict` would
+    hide that bug, because background jobs treat conflicts as routine.
+    """
     await lab.create_token()
     (stored,) = lab.view.join_tokens.values()
     with pytest.raises(InvariantViolation, match=r"join-token\.name needs format"):

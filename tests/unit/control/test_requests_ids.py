@@ -45,7 +45,7 @@ def get_request_ids(lab: ControlLab) -> dict[int, str]:
     return {version.number: version.request_id for version in get_secret(lab).versions}
 
 
-async def test_secret_version_keeps_until_retirement_the_id_of_the_request_that_made_it_primary(
+async def test_secret_version_records_which_request_made_it_primary_until_it_is_retired(
     lab: ControlLab,
 ):
     create, rotate, back = lab.context(), lab.context(), lab.context()
@@ -107,7 +107,7 @@ class RequestIdRecorder:
 
 
 @pytest.mark.parametrize("failing", [False, True])
-async def test_rotation_passes_its_request_id_to_primary_version_and_audit(
+async def test_request_id_of_a_rotation_is_stored_in_the_primary_version_and_the_audit_log(
     rotating: RotationLab, *, failing: bool
 ) -> None:
     if failing:

@@ -153,7 +153,7 @@ def test_rolled_back_version_does_not_become_the_previous_version_file(secret: S
     assert assign_files(after, BOTH) == {"password": 1}
 
 
-def test_task_that_a_rollout_has_not_reached_keeps_its_current_and_previous_version_files(
+def test_task_keeps_its_secret_files_unchanged_until_the_rollout_reaches_it(
     secret: SecretRecord,
 ):
     before = rotated(secret, 1, 1.0, "test", overlap_s=100.0)
@@ -240,7 +240,7 @@ def test_a_secret_that_is_gone_yields_no_file(secret: SecretRecord) -> None:
     assert assign_files(secret, replace(BOTH, secret_id="gone")) == {}
 
 
-def test_a_refused_or_removed_service_is_not_assigned(secret: SecretRecord) -> None:
+def test_node_is_not_assigned_a_service_that_is_removed_or_may_not_run_there(secret: SecretRecord):
     reserved = NodeRecord(id=NODE, name="n1", created_at=0.0, reserved_for=("team=blue",))
     records = build_store_view(secret, build_service(BOTH), build_task(NODE), reserved)
     assert assignments_of(records, NODE) == assignments_of(records, NODE, refused={SERVICE}) == {}
@@ -253,7 +253,7 @@ def assign_with_spec(*records: Record, **spec: object) -> wire.ServiceAssignment
     return assignments_of(build_store_view(record, build_task(NODE), *records), NODE)[SERVICE]
 
 
-def test_task_awaiting_a_rollout_keeps_its_old_spec_but_loses_a_removed_unix_account(
+def test_task_awaiting_a_rollout_keeps_its_old_spec_except_for_a_withdrawn_unix_account(
     secret: SecretRecord,
 ) -> None:
     held = EarlierSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
@@ -335,7 +335,7 @@ STATUS = TaskStatusRecord(id="t", spec_number=1, mounted=(MountedVersion("s", 1,
     ("change", "counts"),
     [({"at": 1.0}, True), ({"spec_number": 2}, False), ({"mounted": ()}, False)],
 )
-def test_health_results_are_kept_only_for_the_same_spec_and_versions(
+def test_health_results_are_discarded_when_the_spec_or_secret_versions_change(
     change: dict, counts: bool
 ) -> None:
     results = {"healthy": False, "health_detail": "down", "health_at": 1.0, "on_change_error": "1"}

@@ -53,7 +53,7 @@ async def test_confining_a_secret_to_other_nodes_stops_delivery_to_an_existing_t
     assert await issue_secret(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
-async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
+async def test_unfinished_service_update_does_not_deliver_a_secret_to_a_forbidden_node(lab):
     prod, laptop = await lab.join("prod"), await lab.join("laptop")
     await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
     await lab.create_secret("db", b"hunter2")
@@ -71,7 +71,7 @@ async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
 
 
 @pytest.mark.threat("T-142")
-async def test_confining_a_secret_to_other_nodes_removes_a_file_left_by_a_failed_update(lab):
+async def test_banning_a_secret_from_a_node_removes_a_copy_left_by_a_failed_update(lab):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -89,7 +89,7 @@ async def test_confining_a_secret_to_other_nodes_removes_a_file_left_by_a_failed
         assert (await agent.link.next(wire.Delta)).changed == (service,)
 
 
-async def test_service_is_withheld_only_once_to_make_a_node_drop_a_secret_it_may_no_longer_have(
+async def test_delivery_resumes_once_a_node_has_been_told_to_delete_a_forbidden_secret(
     lab,
 ):
     node_id = await lab.deploy_service("db")

@@ -43,7 +43,7 @@ def list_commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
 
 @pytest.mark.threat("T-62")
 @pytest.mark.parametrize("changes", [{"uid": 1_000}, {"gid": 27}])
-async def test_old_agent_gets_no_commands_to_run_under_a_uid_or_gid_outside_the_allowed_range(
+async def test_old_agent_is_not_sent_the_commands_of_a_service_with_an_out_of_range_uid_or_gid(
     lab: DispatchLab, changes: dict[str, int]
 ) -> None:
     async with lab.connect_agent(await place_service(lab, **changes)) as agent:
@@ -62,7 +62,7 @@ async def test_health_status_says_when_a_check_was_skipped_because_of_the_servic
         assert get_task_status(lab).health_detail.startswith("not asked: its uid or gid is outside")
 
 
-async def test_old_agent_gets_commands_to_run_under_a_uid_and_gid_inside_the_allowed_range(
+async def test_old_agent_is_sent_the_commands_of_a_service_with_an_allowed_uid_and_gid(
     lab: DispatchLab,
 ):
     async with lab.connect_agent(await place_service(lab)) as agent:
@@ -71,7 +71,7 @@ async def test_old_agent_gets_commands_to_run_under_a_uid_and_gid_inside_the_all
 
 
 @pytest.mark.parametrize("changes", [{"mounts": "given"}, {"knows_ids": True}])
-async def test_agent_gets_commands_for_any_uid_if_it_checks_uids_or_uses_external_mounts(
+async def test_service_commands_are_sent_for_any_uid_if_agent_checks_uids_or_mounts_nothing_itself(
     lab: DispatchLab, changes: dict[str, object]
 ) -> None:
     node_id = await place_service(lab, uid=1_000)

@@ -50,10 +50,12 @@ def test_each_part_of_a_manifest_fits_into_a_message() -> None:
     )
 
 
-async def test_old_agent_gets_large_assignments_in_several_manifests(
+async def test_large_list_of_files_is_sent_to_an_old_agent_in_several_messages(
     lab: DispatchLab,
 ) -> None:
-    """The first message must list every service, or the agent would remove the missing ones."""
+    """An old agent removes any service that the first message omits, so that message must list them
+    all.
+    """
     desired, rounds = build_large_services(), Rounds(NodeId("n"), accepts_parts=False)
     held = {
         wire.VersionKey(f.secret_id, 1) for assignment in desired.values() for f in assignment.files
@@ -105,7 +107,7 @@ async def test_largest_new_services_are_refused_first_when_a_node_exceeds_its_ca
     assert len(wire.encode(message)) <= wire.MAX_AGENT_MESSAGE_BYTES
 
 
-async def test_large_delivery_is_split_into_rounds_with_separate_delivery_receipts(
+async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
     lab: DispatchLab,
 ):
     """A service deferred to a later round is not yet recorded as delivered, and shows no error."""
@@ -187,7 +189,9 @@ async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_d
 
 
 async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: DispatchLab) -> None:
-    """Delivery resumes when the service changes. Until then, `service ps` shows the error."""
+    """After an old agent reports a full tmpfs, it gets no files for that service until they change.
+    Meanwhile, `service ps` shows the agent's error.
+    """
     node_id = await lab.deploy_service("db")
     reason = "the tmpfs of service red is full; raise size_bytes"
     async with lab.connect_agent(
@@ -207,7 +211,7 @@ async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: D
         assert (await agent.link.next(wire.Values)).values[0].version == 2
 
 
-async def test_versions_that_an_agent_reports_having_after_its_handshake_are_not_resent(
+async def test_secret_version_is_not_resent_if_the_agent_reports_it_just_after_the_handshake(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db", "api")

@@ -71,7 +71,9 @@ async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_report_of_blocked_containers_is_shown_but_not_stored_in_store_format_2(lab) -> None:
+async def test_containers_that_cannot_start_are_reported_even_if_an_old_store_cannot_record_them(
+    lab,
+):
     node_id = await lab.join("n1")
     async with lab.connect_agent(node_id) as agent:
         agent.link.send_as_agent(EngineReport((MISSPELT,), "its agent has no --engine-socket"))

@@ -43,7 +43,7 @@ async def report_use(lab, node_id, use):
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT, FORMAT_3], indirect=True)
-async def test_task_moves_back_to_a_returned_node_in_old_store_formats(lab):
+async def test_task_moves_back_to_its_recovered_node_even_in_an_old_store_format(lab):
     home, other = await fail_over_tasks(lab)
     async with report_use(lab, home, Use.RUNNING), report_use(lab, other, Use.IDLE):
         assert get_nodes_with_tasks(lab) == {home}
@@ -119,7 +119,9 @@ async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
-async def test_old_agent_keeps_files_of_a_moved_task_until_a_secret_is_detached(lab):
+async def test_old_agent_keeps_the_files_of_a_rescheduled_task_until_its_service_drops_a_secret(
+    lab,
+):
     home, _ = await fail_over_tasks(lab)
     async with lab.connect_agent(home, lab.key_of("db")) as agent:
         (kept,) = (await agent.link.next(wire.Snapshot)).services

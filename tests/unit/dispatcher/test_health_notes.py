@@ -240,8 +240,10 @@ async def test_change_of_mounted_versions_clears_the_on_change_error(lab: Dispat
     assert get_task_status(lab).on_change_error == ""
 
 
-async def test_change_of_spec_clears_the_on_change_error(lab: DispatchLab) -> None:
-    """The new spec may have another action. The agent reports the error again if it persists."""
+async def test_spec_change_clears_the_error_of_a_failed_on_change_action(lab: DispatchLab) -> None:
+    """A new spec may have a different on-change action, so the old action's error may be obsolete.
+    If it is not, the agent reports it again.
+    """
     node_id, service_id, notes = await mount_service(lab, "db")
     failed = OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP")
     notes.take(failed)

@@ -10,7 +10,9 @@ from tests.unit.dispatcher.health_reports import mount_service
 @pytest.mark.parametrize(
     ("stores", "is_stored"), [(FORMAT_6, False), (FORMAT_7, True)], indirect=["stores"]
 )
-async def test_invalid_certificate_is_stored_only_from_format_7(lab, is_stored):
+async def test_report_of_an_invalid_certificate_is_stored_only_in_store_format_7_or_later(
+    lab, is_stored
+):
     _, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "timeout", certificate_invalid=True))
     await notes.write()

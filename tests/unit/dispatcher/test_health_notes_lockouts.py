@@ -60,7 +60,7 @@ async def test_rotation_warns_of_locking_out_a_program_with_the_secret_in_its_en
     ("volumes", "certain"),
     [((True, False), [True]), ((False,), []), ((None,), [False]), ((), [False])],
 )
-async def test_rotation_warns_of_locking_out_a_wrapped_program_unless_it_is_known_to_restart(
+async def test_program_given_a_secret_by_a_wrapper_gets_a_lockout_warning_unless_it_restarts(
     lab, volumes, certain
 ):
     await report_programs(lab, {}, volumes)
@@ -68,7 +68,9 @@ async def test_rotation_warns_of_locking_out_a_wrapped_program_unless_it_is_know
     assert list_lockouts(lab, "api") == []
 
 
-async def test_rotation_lockout_warning_ends_if_the_program_exited_while_its_agent_was_offline(lab):
+async def test_no_lockout_warning_is_given_for_a_program_that_exited_while_its_agent_was_offline(
+    lab,
+):
     node_id, first_ack = await report_programs(lab, {"npm": ()}, (), "url")
     await lab.receipts.acknowledge(node_id, first_ack, {})
     assert list_lockouts(lab, "db") == []
@@ -81,6 +83,6 @@ async def test_other_teams_programs_that_a_rotation_would_lock_out_are_counted_b
 
 
 @pytest.mark.parametrize("stores", [FORMAT_4], indirect=True)
-async def test_store_format_4_reports_the_lockout_of_a_wrapped_program_only_as_possible(lab):
+async def test_old_store_format_can_only_warn_that_a_rotation_might_lock_out_a_program(lab):
     await report_programs(lab, {"npm": ()}, (True,))
     assert list_lockouts(lab, "db") == [("wrapper", False)]

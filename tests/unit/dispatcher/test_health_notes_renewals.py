@@ -16,7 +16,7 @@ async def report_volume(lab, restarts):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_warning_that_renewals_restart_a_container_is_shown_only_to_viewers_of_its_service(
+async def test_only_viewers_of_a_service_are_warned_that_certificate_renewals_restart_it(
     lab, restarts
 ):
     await report_volume(lab, restarts)
@@ -26,7 +26,7 @@ async def test_warning_that_renewals_restart_a_container_is_shown_only_to_viewer
 
 
 @pytest.mark.parametrize("stores", [FORMAT_5], indirect=True)
-async def test_store_format_5_stores_a_volume_report_without_the_restart_flag(lab):
+async def test_old_store_format_does_not_record_that_certificate_renewals_restart_a_container(lab):
     await report_volume(lab, True)
     (status,) = lab.view.task_statuses.intact()
     assert [volume.restarts_at_renewal for volume in status.record.volumes] == [False]

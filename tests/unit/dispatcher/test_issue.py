@@ -55,7 +55,9 @@ async def test_node_evicted_during_its_request_gets_no_value(
 async def test_node_gets_the_new_version_if_the_secret_is_rotated_during_its_request(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """No delivery of the new version is recorded yet, which must not cause a refusal."""
+    """A delivery must be recorded before it is sent. A version created during the request has no
+    such record yet, so the manager must write one instead of refusing.
+    """
     node_id = await lab.deploy_service("db")
 
     async def rotate() -> None:

@@ -60,7 +60,7 @@ async def test_unsolicited_log_response_is_dropped() -> None:
 
 
 @pytest.mark.threat("T-54")
-async def test_log_response_is_truncated_and_unknown_errors_are_dropped() -> None:
+async def test_log_response_from_an_agent_is_truncated_and_stripped_of_unknown_error_codes():
     calls, connection = LogCalls(), FakeConnection()
     task, number = await request_logs(calls, connection)
     calls.take(build_chunk(number, *["x"] * (wire.LOG_LINES + 1)))

@@ -33,9 +33,9 @@ from tests.unit.dispatcher.held_files import (
 from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
-async def test_lost_versions_report_advises_discarding_a_secret_detached_from_its_service(lab):
-    """A rotation would not replace the node's copy, because only the service's previous spec still
-    uses the secret.
+async def test_admin_is_advised_to_discard_a_lost_version_of_a_secret_that_no_service_uses(lab):
+    """A node may keep a secret version that the store has lost. If its service no longer uses the
+    secret, a rotation would not replace that copy.
     """
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False)
@@ -146,7 +146,7 @@ async def test_node_keeps_a_version_that_the_store_lost_until_it_is_rotated_or_d
         assert list_outcomes(lab) == {}
 
 
-async def test_rollout_reports_that_it_waits_for_a_node_keeping_files_that_the_store_lost(
+async def test_rollout_explains_that_it_is_blocked_by_files_missing_from_the_restored_store(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -181,7 +181,7 @@ async def test_rollout_reports_that_it_waits_for_a_node_keeping_files_that_the_s
         assert explain() == ("paused", "")
 
 
-async def test_task_explains_that_its_health_is_unknown_while_it_keeps_files_the_store_lost(
+async def test_task_health_is_unknown_while_its_files_are_missing_from_the_restored_store(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -218,7 +218,7 @@ async def test_old_agent_gets_no_updates_while_it_has_a_version_that_the_store_l
         await agent.link.next(wire.Snapshot)
 
 
-async def test_lost_version_is_not_confused_with_a_new_version_of_equal_number(
+async def test_version_lost_in_a_restore_is_not_confused_with_a_new_one_of_the_same_number(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -257,7 +257,7 @@ async def test_version_that_the_store_lost_pauses_scheduled_but_not_manual_rotat
     assert rotating.secret.primary.number > 3
 
 
-async def test_passwords_the_store_lost_are_listed_as_unchecked_if_rotation_hook_is_missing(
+async def test_password_check_after_a_restore_says_not_checked_if_the_rotation_hook_is_missing(
     lab: DispatchLab, tmp_path
 ):
     await RotationLab(lab).initialise()
@@ -270,7 +270,7 @@ async def test_passwords_the_store_lost_are_listed_as_unchecked_if_rotation_hook
     assert row["detail"][:12] == "not checked:"
 
 
-async def test_lost_versions_report_does_not_advise_exporting_a_compromised_secret(
+async def test_admin_is_not_advised_to_recover_a_compromised_secret_from_a_node_after_a_restore(
     lab: DispatchLab,
 ):
     def advice() -> list[str]:
@@ -294,9 +294,7 @@ async def test_lost_versions_report_does_not_advise_exporting_a_compromised_secr
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_version_the_store_lost_is_not_listed_as_on_a_node_that_stopped_reporting_it(
-    lab, is_restore
-):
+async def test_report_of_lost_secret_versions_shows_which_of_them_a_node_still_has(lab, is_restore):
     def check():
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert [file["version"] for file in row["held"]] == [5]
@@ -330,7 +328,7 @@ async def test_version_the_store_lost_is_not_listed_as_on_a_node_that_stopped_re
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_version_lost_in_a_restore_and_replaced_still_needs_revoking_after_another_restore(
+async def test_password_lost_in_a_restore_still_needs_revoking_after_a_second_restore(
     lab, is_restore
 ):
     rotating = RotationLab(lab)
@@ -355,7 +353,9 @@ async def test_version_lost_in_a_restore_and_replaced_still_needs_revoking_after
         assert list_outcomes(lab) == {"db": "must be revoked"}
 
 
-async def test_lost_versions_report_advises_discarding_files_on_a_node_whose_task_has_moved(lab):
+async def test_admin_is_advised_to_discard_a_lost_secret_version_if_its_task_moved_to_another_node(
+    lab,
+):
     home, _ = await fail_over_tasks(lab)
     await begin_incarnation(lab, is_restore=False)
     async with connect_with_files(lab, home, build_held_file(lab, "db", 2, service="web")) as agent:

@@ -34,7 +34,7 @@ def list_finding_levels(lab, principal=ADMIN):
     return [finding["level"] for finding in findings(lab.view, principal, lab.presence.lost)]
 
 
-async def test_status_is_unhealthy_until_a_restored_password_is_rotated_if_no_node_survived(
+async def test_restore_without_surviving_nodes_is_unhealthy_until_passwords_are_rotated(
     lab, node_id
 ):
     await begin_incarnation(lab)
@@ -49,11 +49,9 @@ async def test_status_is_unhealthy_until_a_restored_password_is_rotated_if_no_no
     assert list_finding_levels(lab) == []
 
 
-async def test_possibly_revoked_password_is_only_a_warning_if_a_node_survived_the_restore(
-    lab, node_id
-):
-    """The restored password is probably current: a surviving node would have reported a newer one,
-    unless it has rebooted.
+async def test_restored_password_causes_only_a_warning_if_a_node_survived_the_restore(lab, node_id):
+    """A password from a backup may have been revoked since. That is unlikely if a node survived,
+    because the node would have reported a newer password, unless it has rebooted.
     """
     await begin_incarnation(lab)
     await admit(lab, node_id)
@@ -61,7 +59,7 @@ async def test_possibly_revoked_password_is_only_a_warning_if_a_node_survived_th
     assert list_finding_levels(lab) == ["weak"]
 
 
-async def test_restored_password_is_not_listed_as_possibly_revoked_if_a_node_reports_a_newer_one(
+async def test_status_omits_the_stale_password_warning_if_a_node_reports_a_newer_version(
     lab, node_id
 ):
     await begin_incarnation(lab)

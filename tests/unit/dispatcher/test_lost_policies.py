@@ -37,7 +37,9 @@ async def report_policies(signing, *policies):
         yield agent, snapshot.services[0].signing
 
 
-async def test_lost_signing_policy_is_enforced_and_reported_until_set_again(lab, signing):
+async def test_signing_policy_that_the_store_lost_is_still_enforced_on_a_node_that_has_it(
+    lab, signing
+):
     async with report_policies(signing, wire.HeldPolicy("db", ("release",), "lost")) as (
         agent,
         policy,

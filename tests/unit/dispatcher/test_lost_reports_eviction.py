@@ -23,7 +23,7 @@ NODE = "node-of-red"
 
 
 @pytest.mark.parametrize("state", ["unadmitted", "admitted", "removed"])
-async def test_eviction_requires_rotating_secrets_reported_after_a_restore(
+async def test_eviction_demands_rotating_the_secrets_that_the_node_reported_after_a_restore(
     lab: DispatchLab, state: str
 ) -> None:
     node_id = await lab.deploy_service("newer")
@@ -63,7 +63,7 @@ async def test_eviction_requires_rotating_secrets_reported_after_a_restore(
 
 
 @pytest.mark.parametrize("others", [(), ("one more password",)])
-async def test_eviction_rotates_a_password_that_the_store_lost_without_claiming_it_is_revoked(
+async def test_eviction_does_not_claim_to_have_revoked_a_password_lost_in_a_restore(
     lab: DispatchLab, others: tuple[str, ...]
 ) -> None:
     rotating = RotationLab(lab)
@@ -82,7 +82,7 @@ async def test_eviction_rotates_a_password_that_the_store_lost_without_claiming_
     assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
 
 
-async def test_eviction_counts_all_files_the_store_lost_even_if_that_needs_several_transactions(
+async def test_eviction_counts_all_of_many_files_that_the_node_reported_after_a_restore(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -95,7 +95,7 @@ async def test_eviction_counts_all_files_the_store_lost_even_if_that_needs_sever
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_report_of_secrets_a_node_received_is_flagged_incomplete_if_the_store_lost_writes(
+async def test_delivery_reports_are_flagged_as_incomplete_if_the_store_lost_writes(
     lab: DispatchLab, is_migration: bool
 ) -> None:
     await lab.deploy_service("db")

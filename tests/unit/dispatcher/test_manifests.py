@@ -53,7 +53,7 @@ async def rotate_secret(lab: DispatchLab, name: str = "db") -> str:
     return context.request_id
 
 
-async def test_first_snapshot_has_request_ids_of_the_service_and_its_secrets(
+async def test_first_snapshot_lists_the_requests_that_created_the_service_and_its_secrets(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db", "tls")
@@ -104,8 +104,8 @@ async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
 async def test_node_gets_a_rollbacks_request_id_even_if_it_already_has_the_restored_version(
     lab: DispatchLab,
 ) -> None:
-    """The node has that version in the file `db.previous`, which must not make the rollback look as
-    if it had been delivered already.
+    """A node may already have the restored version in its `db.previous` file. The manager must not
+    conclude from this that the rollback has been delivered.
     """
     node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
@@ -187,7 +187,9 @@ async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
 async def test_stale_task_status_does_not_keep_request_ids_from_being_sent_to_a_node(
     lab: DispatchLab,
 ):
-    """A node can get the service again before the old task's status has been cleaned up."""
+    """A service can return to a node before its old task's status is deleted. That status must not
+    make the manager think that the node already has the request ids.
+    """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))

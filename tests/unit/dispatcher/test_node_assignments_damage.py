@@ -90,7 +90,9 @@ async def test_damaged_task_status_does_not_block_the_ack_of_another_task(
     assert lab.receipt(node_id, "blue", 1, "blue").acked_at is not None
 
 
-async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: NodeId) -> None:
+async def test_rotating_a_secret_with_a_damaged_value_delivers_the_new_version(
+    lab: DispatchLab, node_id: NodeId
+):
     await damage_record(lab, Kind.SECRET_VALUE, node_id)
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -99,7 +101,7 @@ async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: N
 
 
 @pytest.mark.parametrize("kind", [Kind.ROLLOUT, Kind.DELIVERY])
-async def test_leases_and_file_wipes_still_work_when_a_damaged_record_suspends_deliveries(
+async def test_evicted_node_is_told_to_wipe_its_files_even_if_a_damaged_record_stops_deliveries(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
@@ -218,10 +220,12 @@ async def test_status_does_not_blame_agents_when_a_damaged_record_suspends_deliv
     assert "restart" not in finding
 
 
-async def test_damage_warning_lists_no_single_object_if_all_records_of_a_kind_are_untrusted(
+async def test_status_says_when_no_record_of_a_kind_can_be_trusted(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    """A broken audit chain, for example, makes all records of a kind untrusted."""
+    """Some damage, such as a mismatch with the audit log, casts doubt on all records of one kind,
+    so the warning cannot name a single object.
+    """
     lab.view.report_fault(Kind.SERVICE, "a record is newer than in the audit chain")
     (finding,) = list_damage_findings(lab)
     assert "kind service failed its integrity check (no record of this kind is trusted)" in finding

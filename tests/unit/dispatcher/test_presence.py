@@ -94,7 +94,7 @@ async def test_restarted_manager_marks_down_nodes_that_do_not_reconnect(lab: Dis
 
 
 @pytest.mark.parametrize("what", ["rotate", "remove", "evict"])
-async def test_rotation_removal_and_eviction_are_pushed_to_the_node(
+async def test_node_is_notified_of_a_secret_rotation_a_service_removal_and_its_own_eviction(
     lab: DispatchLab, what: str
 ) -> None:
     node_id = await lab.deploy_service("db")

@@ -64,7 +64,9 @@ async def test_repeated_ack_keeps_the_original_mount_time(lab: DispatchLab) -> N
 async def test_full_tmpfs_warning_is_shown_only_after_a_store_format_upgrade(
     lab: DispatchLab, kept: str
 ) -> None:
-    """Managers of release 0.1.0 do not know the warning's field, and would drop it."""
+    """Managers of release 0.1.0 would drop the field that stores the full-tmpfs warning, so it is
+    not written until the store format is upgraded.
+    """
     node_id, service_id = await place_and_issue(lab, "db")
     for warning in ("no room", ""):
         result = wire.ServiceResult(service_id, (lab.key_of("db"),), "", 1, warning)
@@ -84,7 +86,7 @@ async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:
     assert await lab.store.barrier() == revision
 
 
-async def test_delivery_receipt_of_a_removed_file_is_kept_and_reused_by_the_next_delivery(
+async def test_redelivering_a_removed_file_reuses_its_delivery_receipt(
     lab: DispatchLab,
 ):
     node_id, service_id = await place_and_issue(lab, "db")
@@ -101,7 +103,7 @@ async def test_delivery_receipt_of_a_removed_file_is_kept_and_reused_by_the_next
     assert again.issued_at == lab.clock.now_s()
 
 
-async def test_ack_of_a_version_that_the_node_had_removed_reopens_its_delivery_receipt(
+async def test_version_recorded_as_removed_counts_as_present_again_once_the_node_acks_it(
     lab: DispatchLab,
 ):
     node_id, service_id = await place_and_issue(lab, "db")
@@ -131,7 +133,7 @@ async def test_ack_of_a_new_version_records_the_old_version_as_removed_from_the_
     assert second.dropped_at is None
 
 
-async def test_agent_error_is_truncated_and_stored_in_the_open_delivery_receipt(lab: DispatchLab):
+async def test_agent_error_is_truncated_and_stored_with_the_pending_delivery(lab: DispatchLab):
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, error="e" * 1_000), {})
     receipt = lab.receipt(node_id, "db")
@@ -167,7 +169,7 @@ def get_version_pair(lab: DispatchLab, name: str) -> tuple[str, int]:
     return key.secret_id, key.version
 
 
-async def test_acked_spec_number_is_capped_at_the_current_spec(lab: DispatchLab) -> None:
+async def test_node_cannot_acknowledge_a_spec_number_higher_than_the_current_one(lab: DispatchLab):
     """A node that reported a huge spec number would count as updated in every future rollout."""
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, spec_number=2**60), {})
@@ -235,7 +237,7 @@ async def test_lagging_manager_cannot_deliver_a_secret_to_a_node_that_is_no_long
     assert len(lab.view.receipts) == 0
 
 
-async def test_delivery_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
+async def test_evicted_node_is_left_out_of_a_batched_write_of_delivery_receipts(
     lab: DispatchLab,
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(4)]

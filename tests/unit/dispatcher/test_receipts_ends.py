@@ -1,5 +1,7 @@
-"""A delivery is recorded before it is sent. If the node will never mount that version, its next
-acknowledgement closes the record; other records stay open.
+"""Tests when a recorded delivery stops being pending.
+
+Deliveries are recorded before they are sent, so some never arrive. Such a delivery ends with the
+node's next acknowledgement.
 """
 
 import asyncio
@@ -45,7 +47,7 @@ def get_revision(lab: DispatchLab) -> wire.RevisionPair:
 # --- sessions -----------------------------------------------------------------------------------
 
 
-async def test_delivery_receipt_of_a_version_replaced_before_sending_is_closed(
+async def test_delivery_stops_being_pending_if_its_version_is_replaced_before_it_is_sent(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -67,10 +69,12 @@ async def test_delivery_receipt_of_a_version_replaced_before_sending_is_closed(
     ]
 
 
-async def test_delivery_whose_ack_was_lost_is_closed_but_still_counts_as_sent(
+async def test_superseded_delivery_still_counts_as_sent_if_its_ack_was_lost(
     lab: DispatchLab,
 ) -> None:
-    """The node may have read the value, so `node exposure` must still list it."""
+    """A node may have read a secret without acknowledging it, so reports of who received the secret
+    must include that node.
+    """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -96,11 +100,11 @@ async def test_delivery_whose_ack_was_lost_is_closed_but_still_counts_as_sent(
 
 
 @pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
-async def test_only_an_up_to_date_error_free_ack_closes_a_removed_services_delivery_receipt(
+async def test_files_of_a_removed_service_count_as_deleted_only_after_a_current_successful_ack(
     lab, report
 ):
-    """The ack need not mention the service: after a restore, recovery or reboot, the agent has no
-    files left whose removal it could report.
+    """An ack confirms the deletion even if it does not mention the removed service. After a
+    restore, recovery or reboot, the agent has no files left whose removal it could report.
     """
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
@@ -117,7 +121,9 @@ async def test_only_an_up_to_date_error_free_ack_closes_a_removed_services_deliv
     assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
 
 
-async def test_rollback_reopens_the_delivery_receipt_before_resending_the_version(lab: DispatchLab):
+async def test_rollback_records_the_old_version_as_pending_again_before_resending_it(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -138,7 +144,7 @@ async def test_rollback_reopens_the_delivery_receipt_before_resending_the_versio
     assert get_receipt_state(lab, node_id, 1) == (True, False)
 
 
-async def test_delivery_receipt_of_a_service_removed_before_sending_is_closed(
+async def test_delivery_stops_being_pending_if_its_service_is_removed_before_it_is_sent(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -157,10 +163,12 @@ async def test_delivery_receipt_of_a_service_removed_before_sending_is_closed(
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_empty_update_is_sent_to_close_the_delivery_receipt_of_an_unsent_value(
+async def test_node_is_sent_an_empty_update_so_that_its_ack_ends_a_cancelled_delivery(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """Only a node's ack closes a delivery receipt, and a node acks only when it gets an update."""
+    """A recorded delivery stays pending until the node's next ack, and a node acks only when it
+    gets an update.
+    """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -223,10 +231,12 @@ async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
 
 
 @pytest.mark.parametrize("behind", [True, False])
-async def test_ack_closes_no_delivery_receipt_that_is_newer_than_the_acknowledged_update(
+async def test_ack_of_an_update_leaves_later_deliveries_pending(
     lab: DispatchLab, *, behind: bool
 ) -> None:
-    """A newer receipt belongs to a delivery in progress, possibly by another manager."""
+    """A delivery recorded after the acknowledged update may still be in progress, possibly on
+    another manager.
+    """
     node_id, service_id = await issue_two_versions(lab)
     first = lab.view.receipts_waiting(node_id)[0]
     assert first.record.version == 1
@@ -236,7 +246,7 @@ async def test_ack_closes_no_delivery_receipt_that_is_newer_than_the_acknowledge
     assert list_pending_versions(lab, node_id) == ([1] if behind else [])
 
 
-async def test_ack_of_an_outdated_manifest_leaves_old_delivery_receipts_open(lab: DispatchLab):
+async def test_ack_of_an_outdated_update_leaves_unconfirmed_deliveries_pending(lab: DispatchLab):
     node_id, service_id = await issue_two_versions(lab)
     last = get_revision(lab)
     late = msgspec.structs.replace(last, number=last.number - 1)
@@ -245,7 +255,7 @@ async def test_ack_of_an_outdated_manifest_leaves_old_delivery_receipts_open(lab
     assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_delivery_receipts_stay_open_after_a_failed_ack_until_a_successful_ack(
+async def test_deliveries_stay_pending_until_the_agent_acks_without_an_error(
     lab: DispatchLab,
 ) -> None:
     node_id, service_id = await issue_two_versions(lab)
@@ -261,7 +271,7 @@ async def test_delivery_receipts_stay_open_after_a_failed_ack_until_a_successful
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_delivery_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: DispatchLab):
+async def test_delivery_stays_pending_if_the_ack_omits_its_secret_version(lab: DispatchLab):
     node_id, service_id = await place_and_issue(lab, "db")
     last = get_revision(lab)
     message = msgspec.structs.replace(build_ack(service_id), revision=last)
@@ -269,8 +279,10 @@ async def test_delivery_receipt_stays_open_if_the_ack_omits_an_assigned_version(
     assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_ack_for_one_service_leaves_delivery_receipts_of_another_open(lab: DispatchLab):
-    """This holds even if both services are on one node, and got the same secret in one message."""
+async def test_ack_for_one_service_leaves_deliveries_to_another_service_pending(lab: DispatchLab):
+    """Two services on one node acknowledge separately, even if they got the same secret in one
+    message.
+    """
     node_id = await lab.deploy_service("db")
     await lab.create_service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
     await lab.run_rounds(lab.duty())

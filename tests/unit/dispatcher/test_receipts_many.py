@@ -65,7 +65,7 @@ async def test_service_with_the_maximum_number_of_secrets_gets_them_all(
     assert all(receipt.acked_at is not None for receipt in receipts)
 
 
-async def test_deliveries_are_recorded_for_the_maximum_number_of_secrets_with_previous_versions(
+async def test_deliveries_are_recorded_for_a_service_with_the_maximum_number_of_secret_files(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service(*NAMES)
@@ -87,8 +87,8 @@ async def test_deliveries_are_recorded_for_the_maximum_number_of_secrets_with_pr
 async def test_batched_write_of_delivery_receipts_succeeds_even_if_it_grows_during_a_retry(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """A batch grows if a node removes its files before the retry, because they must all be
-    delivered and recorded again.
+    """A node may remove its files before a write of delivery receipts is retried. Each of those
+    files then needs a new receipt, which makes the write larger.
     """
     nodes = await place_service_per_node(lab, 4, *NAMES[:58])
     dropping = nodes[0]

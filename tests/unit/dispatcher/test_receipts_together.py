@@ -107,7 +107,7 @@ async def test_newly_started_manager_sees_the_same_delivery_receipts_and_statuse
     assert not other.view.faults
 
 
-async def test_ack_split_into_writes_never_shows_old_health_for_a_new_version(
+async def test_new_secret_version_never_shows_the_old_health_while_an_ack_is_partly_stored(
     lab: DispatchLab, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a canary could pass because it was healthy with the previous version."""
@@ -232,7 +232,7 @@ async def test_delivery_receipts_from_store_format_1_are_still_updated_after_a_c
     assert read_receipts_and_statuses(other.view) == read_receipts_and_statuses(lab.view)
 
 
-async def test_delivery_receipts_in_one_record_expire_separately_for_each_version(lab: DispatchLab):
+async def test_delivery_receipts_that_share_a_record_expire_independently(lab: DispatchLab):
     nodes = await place_global_service(lab)
     await ensure_receipts(lab, nodes)
     await lab.remove_service("red")
@@ -262,7 +262,9 @@ async def test_delivery_receipts_in_one_record_expire_separately_for_each_versio
     assert len(lab.view.deliveries) == len(lab.view.receipts) == 0
 
 
-async def test_delivery_recorded_late_by_a_lagging_manager_stays_acknowledged(lab, stores):
+async def test_acknowledged_delivery_stays_acknowledged_if_a_lagging_manager_records_it_again(
+    lab, stores
+):
     nodes = await place_global_service(lab, 1)
     (service_id,) = get_assignments(lab, nodes[0])
     async with run_lagging_manager(lab, stores) as (behind, engine):

@@ -1,4 +1,6 @@
-"""A rotation on few nodes is delivered ahead of a backlog of new tasks, none of which is lost."""
+"""A rotation that affects few nodes overtakes queued deliveries to new tasks, without losing any of
+them.
+"""
 
 import asyncio
 

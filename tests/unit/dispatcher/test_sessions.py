@@ -212,7 +212,7 @@ async def test_evicting_a_node_stops_its_delivery_in_progress(lab: DispatchLab) 
 
 
 @pytest.mark.threat("T-09")
-async def test_evicted_node_gets_no_lease(lab: DispatchLab) -> None:
+async def test_evicted_node_cannot_renew_the_lease_on_its_secret_files(lab: DispatchLab) -> None:
     node_id = await lab.join("one")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -342,7 +342,7 @@ async def test_agent_that_saw_a_newer_revision_than_the_store_gets_nothing(
         assert lab.view.nodes[node_id].record.waits is waits
 
 
-async def test_agent_that_saw_a_later_store_restore_is_reported_and_other_agents_are_served(
+async def test_manager_refuses_and_reports_an_agent_that_has_seen_a_newer_restore_of_the_store(
     lab: DispatchLab,
 ) -> None:
     node_id, other = await lab.deploy_service("db"), await lab.join("two")
@@ -368,7 +368,7 @@ async def test_agent_that_last_connected_before_a_store_restore_is_served(lab: D
         await agent.link.next(wire.Snapshot)
 
 
-async def test_session_catches_up_to_a_revision_that_changed_no_record(
+async def test_agent_is_served_if_it_is_ahead_only_by_a_store_revision_that_changed_no_record(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """Electing a manager to run background jobs raises the store's revision but changes no record.

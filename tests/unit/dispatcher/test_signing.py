@@ -58,9 +58,7 @@ async def test_image_signing_policy_and_signatures_reach_a_node_without_a_rollou
     assert len(lab.view.signing_policies) == 0
 
 
-async def test_image_signature_stays_valid_after_removing_its_key_its_signer_and_their_team(
-    lab, signing
-):
+async def test_image_signature_stays_valid_after_its_key_signer_and_team_are_removed(lab, signing):
     await signing.sign("rita", OLD)
     await signing.require("service", "db", "release")
     before, _ = await signing.snapshot()
@@ -181,7 +179,7 @@ async def report_volume(lab, signing, use):
 
 
 @pytest.mark.threat("T-123")
-async def test_preview_of_withdrawing_a_signature_lists_the_images_remaining_signatures(
+async def test_preview_of_withdrawing_an_image_signature_lists_the_signatures_that_remain(
     lab, signing
 ):
     manifest = make_digest("manifest")

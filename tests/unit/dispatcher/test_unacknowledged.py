@@ -82,7 +82,7 @@ async def test_ack_that_arrives_while_its_overdue_warning_is_being_stored_clears
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_in_store_format_2_only_the_nodes_own_manager_reports_an_overdue_ack(
+async def test_only_the_connected_manager_reports_an_overdue_ack_in_an_old_store_format(
     lab: DispatchLab,
 ):
     node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)

@@ -123,7 +123,7 @@ async def test_cost_of_updating_one_group_of_nodes_does_not_grow_with_cluster_si
     assert large.work <= 1.05 * small.work
 
 
-async def test_rollout_stores_a_node_groups_reports_in_one_write_unless_a_node_is_late(large):
+async def test_rollout_batches_progress_reports_into_one_write_unless_a_node_is_late(large):
     steps, (*early, late) = large.record.steps, large.list_released_nodes()
     for node_id in early:
         await large.report_files([node_id])
@@ -139,7 +139,7 @@ async def test_rollout_stores_a_node_groups_reports_in_one_write_unless_a_node_i
     assert len(large.list_released_nodes()) == GROUP
 
 
-async def test_new_leader_resumes_rollout_from_step_records_and_later_deletes_them(large, stores):
+async def test_new_leader_resumes_a_rollout_from_its_stored_steps(large, stores):
     await large.complete_group()
     await large.complete_group()
     assert len(large.lab.view.rollout_steps) >= 3
@@ -158,7 +158,7 @@ async def test_new_leader_resumes_rollout_from_step_records_and_later_deletes_th
 
 @pytest.mark.threat("T-177")
 @pytest.mark.control("T-177", without="cluster/store/rollout_journal.py::next_step_id")
-async def test_rollout_write_based_on_a_stale_step_is_refused(large, monkeypatch):
+async def test_write_based_on_outdated_rollout_progress_is_refused(large, monkeypatch):
     """Otherwise a lagging manager could pause a rollout and forget which nodes were updated."""
     stale = large.lab.view.rollouts[large.id]
     await large.complete_group()
@@ -171,7 +171,7 @@ async def test_rollout_write_based_on_a_stale_step_is_refused(large, monkeypatch
 
 
 @pytest.mark.threat("T-177")
-async def test_pause_stops_further_groups_and_rollback_reverts_all_nodes(large):
+async def test_large_rollout_can_be_paused_resumed_and_rolled_back(large):
     view, store = large.lab.view, large.lab.store
     await large.complete_group()
     stale = view.rollouts[large.id]

@@ -79,7 +79,7 @@ async def test_failed_confirm_hook_restores_the_previous_version(rotating: Rotat
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_previous_value_is_stored_until_rotation_is_confirmed_even_if_keep_is_zero(
+async def test_failed_rotation_restores_the_old_value_even_if_no_old_versions_are_to_be_kept(
     rotating: RotationLab,
 ):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
@@ -131,7 +131,7 @@ async def test_old_credential_is_retired_after_the_overlap_period(rotating: Rota
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
 
 
-async def test_setting_a_value_manually_aborts_a_running_rotation_to_a_generated_value(
+async def test_setting_a_value_manually_aborts_a_rotation_in_progress(
     rotating: RotationLab,
 ):
     control = rotating.control
@@ -231,7 +231,7 @@ def build_receipt(rotating: RotationLab) -> ReceiptRecord:
     )
 
 
-async def test_rotation_skips_retire_hook_for_a_pinned_secret_version_and_says_so(
+async def test_rotation_does_not_revoke_a_version_that_a_service_is_pinned_to(
     rotating: RotationLab,
 ):
     await rotating.control.create_service(
@@ -265,7 +265,7 @@ async def test_rotation_job_calls_no_hook_after_losing_leadership(
     assert rotating.party.calls == []
 
 
-async def test_hook_is_called_only_after_the_rotation_step_is_stored(rotating: RotationLab) -> None:
+async def test_rotation_step_is_stored_before_the_rotation_hook_is_called(rotating: RotationLab):
     written: list[Write] = []
 
     def guarded(write: Write) -> Write:

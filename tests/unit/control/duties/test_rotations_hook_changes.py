@@ -38,10 +38,10 @@ def list_pending_revocations(rotating: RotationLab) -> list[tuple[int, str, str]
 
 
 @pytest.mark.parametrize("moves", range(7))
-async def test_reattached_rotation_hook_revokes_all_passwords_that_it_set(
+async def test_reattached_rotation_hook_revokes_the_old_passwords_that_it_set(
     rotating: RotationLab, moves: int
 ):
-    """This must hold at whichever step of a rotation the hook was detached from the secret."""
+    """A hook can be detached from its secret at any step of a rotation, so several are tried."""
     await rotating.start(overlap_s=HOUR_S)
     await rotating.carry_out(moves)
     await set_hook(rotating, "")
@@ -54,7 +54,7 @@ async def test_reattached_rotation_hook_revokes_all_passwords_that_it_set(
     assert_only_primary_is_valid(rotating)
 
 
-async def test_version_restored_after_rotation_hook_removal_still_needs_revocation_later(
+async def test_rollback_does_not_forget_that_a_removed_hook_must_revoke_a_password(
     rotating: RotationLab,
 ) -> None:
     control = rotating.control
@@ -68,7 +68,7 @@ async def test_version_restored_after_rotation_hook_removal_still_needs_revocati
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_value_stored_again_after_rotation_hook_removal_still_needs_revocation(
+async def test_reusing_a_password_does_not_forget_that_a_removed_hook_must_revoke_it(
     rotating: RotationLab,
 ):
     await pin(rotating)
@@ -80,7 +80,7 @@ async def test_value_stored_again_after_rotation_hook_removal_still_needs_revoca
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_abandoning_a_former_hooks_revocation_leaves_the_current_hooks_revocation_pending(
+async def test_revocation_abandoned_for_an_old_rotation_hook_stays_pending_for_the_new_hook(
     rotating: RotationLab,
 ):
     await set_hook(rotating, "other")
@@ -94,7 +94,7 @@ async def test_abandoning_a_former_hooks_revocation_leaves_the_current_hooks_rev
 
 
 @pytest.mark.parametrize("hook", ["party", ""])
-async def test_secret_removal_reports_the_primary_version_as_not_revoked(
+async def test_removing_a_secret_reports_that_its_current_password_is_not_revoked(
     rotating: RotationLab, hook: str
 ) -> None:
     control = rotating.control
@@ -104,7 +104,9 @@ async def test_secret_removal_reports_the_primary_version_as_not_revoked(
     assert (await control.secrets.remove(control.context(), "db")).body["not_revoked"] == [1]
 
 
-async def test_secret_removal_during_a_rollback_is_refused_with_advice(rotating: RotationLab):
+async def test_secret_cannot_be_removed_while_its_rotation_is_being_rolled_back(
+    rotating: RotationLab,
+):
     control = rotating.control
     rotating.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
     await rotate(rotating)

@@ -34,7 +34,9 @@ async def test_old_password_is_revoked_once_any_task_has_the_new_password(rotati
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_revocation_waits_until_a_moved_task_reports_the_new_password(rotating: RotationLab):
+async def test_old_password_is_not_revoked_until_a_rescheduled_task_has_the_new_one(
+    rotating: RotationLab,
+):
     await rotate_without_node(rotating)
     other = await rotating.control.join("n2")
     placement = rotating.control.duty()

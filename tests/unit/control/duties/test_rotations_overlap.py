@@ -95,7 +95,7 @@ async def test_overlap_period_ends_on_time_after_a_change_of_leader(
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
-async def test_job_that_retires_versions_respects_an_overlap_period_set_on_another_manager(
+async def test_overlap_period_set_on_one_manager_is_respected_by_another(
     lab: ControlLab, second: ControlLab
 ) -> None:
     await lab.create_secret("db", b"1")
@@ -123,7 +123,7 @@ async def test_default_overlap_period_ends_early_when_the_old_version_expires(la
     assert get_version_states(lab)[1] == "retired"
 
 
-async def test_previous_version_that_a_service_mounts_stays_active_unless_an_overlap_is_set(
+async def test_previous_version_stays_active_by_default_while_a_service_mounts_it(
     lab: ControlLab,
 ):
     await lab.create_secret("db", b"1")
@@ -160,7 +160,9 @@ async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> N
     assert details == ["db/1 retired", "db/2 retired, db/1 destroyed"]
 
 
-async def test_rapid_rotations_retire_old_versions_without_the_background_job(lab: ControlLab):
+async def test_rapid_rotations_retire_old_versions_without_waiting_for_periodic_cleanup(
+    lab: ControlLab,
+):
     await lab.create_secret("db", b"1")
     for number in range(2, CROWDED + 3):
         await rotate(lab, str(number).encode(), VersionTerms(overlap_s=0))

@@ -54,7 +54,7 @@ async def test_scheduled_rotation_without_a_hook_does_not_wait_for_a_down_node(
 
 
 @pytest.mark.parametrize("has_pin", [False, True])
-async def test_scheduled_rotation_waits_for_a_down_node_if_secret_is_pinned_but_not_if_unused(
+async def test_down_node_delays_a_scheduled_rotation_only_if_it_uses_some_version_of_the_secret(
     rotating: RotationLab, has_pin: bool
 ) -> None:
     control = rotating.control
@@ -98,7 +98,7 @@ async def run_failing_rotation(rotating: RotationLab) -> float:
     return rotating.secret.schedule.next_at - rotating.control.clock.now_s()
 
 
-async def test_failed_rotation_is_retried_within_an_hour_until_five_revocations_are_failing(
+async def test_failed_rotation_is_retried_early_unless_five_passwords_await_revocation(
     rotating: RotationLab,
 ):
     rotating.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
@@ -109,7 +109,7 @@ async def test_failed_rotation_is_retried_within_an_hour_until_five_revocations_
         assert HOUR_S / 2 < left_s <= HOUR_S if failing < 5 else left_s > EVERY_S / 2
 
 
-async def test_rotation_whose_credential_was_rejected_is_not_retried_ahead_of_schedule(
+async def test_rotation_is_not_retried_early_if_the_external_system_rejected_the_new_password(
     rotating: RotationLab,
 ):
     rotating.party.locks_out = True

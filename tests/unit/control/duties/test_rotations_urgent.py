@@ -20,10 +20,10 @@ from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 
 @pytest.mark.parametrize("moves", range(7))
-async def test_after_an_urgent_rotation_no_password_that_a_node_had_before_is_valid(
+async def test_urgent_rotation_revokes_all_earlier_passwords(
     rotating: RotationLab, moves: int
 ) -> None:
-    """This must hold at whichever step of another rotation the urgent one is requested."""
+    """An urgent rotation can be requested at any step of a running one, so several are tried."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves)
@@ -36,7 +36,7 @@ async def test_after_an_urgent_rotation_no_password_that_a_node_had_before_is_va
 
 
 @pytest.mark.parametrize("step", [RotationStep.REVERT, RotationStep.ROLLBACK])
-async def test_urgent_rotation_completes_after_a_running_rollback(
+async def test_urgent_rotation_completes_even_if_requested_during_a_rollback(
     rotating: RotationLab, step: RotationStep
 ) -> None:
     rotating.party.refuses.add(HookAction.CONFIRM)
@@ -93,7 +93,7 @@ async def test_urgent_rotation_does_not_wait_for_a_node_that_is_down(rotating: R
     assert rotating.party.accepted == {rotating.value(3)}
 
 
-async def test_urgent_rotation_replaces_a_paused_rollout_and_uses_its_own_failure_policy(
+async def test_urgent_rotation_supersedes_a_paused_rollout(
     rotating: RotationLab,
 ) -> None:
     control = rotating.control
@@ -153,7 +153,7 @@ async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLa
     assert rotating.party.accepted == {rotating.value(3)}
 
 
-async def test_request_with_another_generator_is_queued_as_a_separate_rotation(
+async def test_rotation_request_with_a_different_value_generator_is_queued_separately(
     rotating: RotationLab,
 ) -> None:
     await rotating.start()

@@ -44,7 +44,7 @@ async def test_periodic_cleanup_keeps_records_that_have_not_expired(lab: Control
     assert count_overdue(lab) == 0
 
 
-async def test_periodic_cleanup_deletes_cached_join_replies_but_keeps_nodes_and_operators(
+async def test_periodic_cleanup_deletes_cached_join_responses_after_an_hour(
     lab: ControlLab,
 ):
     node_id = await lab.join("n1")
@@ -90,7 +90,7 @@ async def test_large_periodic_cleanup_is_split_over_several_transactions(lab: Co
     assert count_overdue(lab) == 0
 
 
-async def test_cached_join_reply_outlives_its_expired_token(lab: ControlLab) -> None:
+async def test_resent_join_request_gets_the_same_response_after_its_token_expires(lab: ControlLab):
     token = await lab.create_token(TokenRole.WORKER, ttl_s=60)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", "127.0.0.1")
@@ -128,7 +128,9 @@ async def test_periodic_cleanup_continues_until_no_expired_record_is_left(lab: C
 
 @pytest.mark.parametrize("jump", [timedelta(hours=2), timedelta(hours=-2)])
 async def test_clock_jump_does_not_expire_request_ids_early(lab: ControlLab, jump: timedelta):
-    """A forgotten request would run twice if resent, so its age is measured in monotonic time."""
+    """Managers remember request ids so that a resent request does not run twice. A clock jump must
+    not make them forget an id, so its age is measured in monotonic time.
+    """
     duty = lab.duty()
     lab.clock.jump(lab.clock.now() + jump)
     context = lab.context()
@@ -145,7 +147,7 @@ async def test_clock_jump_does_not_expire_request_ids_early(lab: ControlLab, jum
     assert len(lab.view.requests) == 0
 
 
-def test_oldest_request_records_are_deleted_above_the_limit() -> None:
+def test_cleanup_deletes_the_oldest_request_records_when_there_are_too_many() -> None:
     view = View(str.encode)
     for number in range(MAX_REQUESTS + 3):
         view.put(Stored(build_request_record(number, 1_000.0 + number), 1, 1))
@@ -217,7 +219,7 @@ async def test_job_that_retires_versions_runs_again_when_the_next_overlap_period
 async def test_expiry_warning_is_audited_only_once_even_if_the_leader_changes(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    """The warning is repeated only if the secret gets a new expiry date."""
+    """The warning that a secret will soon expire is repeated only if its expiry date changes."""
     terms = VersionTerms(expires_in_s=10.0)
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), terms)
     await runner.retirement.round()

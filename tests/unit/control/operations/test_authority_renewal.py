@@ -48,7 +48,7 @@ async def test_intermediate_cas_are_renewed_in_their_last_year_until_the_root_ca
         await lab.join("n2")
 
 
-async def test_ca_renewal_with_a_fast_clock_keeps_old_and_new_certificates_valid(lab) -> None:
+async def test_certificates_stay_valid_if_a_ca_is_renewed_while_the_clock_is_years_ahead(lab):
     start, members = get_root_start(lab), Rotation(lab)
     lab.clock.jump(datetime.now(UTC))  # TLS compares the certificates with it
     await members.initialise()

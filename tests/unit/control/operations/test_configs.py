@@ -94,7 +94,7 @@ async def test_configs_have_the_same_size_and_name_limits_as_secrets(lab: Contro
         await create_config(lab, "../etc")
 
 
-async def test_label_change_increases_a_configs_index_and_keeps_its_content(lab: ControlLab):
+async def test_changing_the_labels_of_a_config_keeps_its_content(lab: ControlLab):
     await create_config(lab, "plain", team="red")
     before = lab.configs.inspect(ADMIN, "plain")
     await lab.configs.set_labels(
@@ -342,8 +342,8 @@ def build_reference(name: str, **fields: object) -> ReferenceDraft:
 
 @pytest.mark.threat("T-81")
 async def test_service_must_attach_every_secret_that_its_template_inserts(lab: ControlLab) -> None:
-    """This is checked when a service is created or updated. A template may refer to a secret by the
-    secret's name or by its file name.
+    """Creating or updating a service fails if it lacks a secret that its template refers to,
+    whether by secret name or by file name.
     """
     await create_template(lab, b'{{ secret "pw" }} {{ secret "api" | json }} {{ secret "pw" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
@@ -386,7 +386,9 @@ async def test_secret_placeholder_in_a_template_is_not_filled_by_a_config_of_the
 
 @pytest.mark.threat("T-81")
 async def test_service_must_attach_every_config_that_its_template_inserts(lab: ControlLab) -> None:
-    """A secret with the config's name does not count, and templates cannot be nested."""
+    """A template's config placeholder needs an ordinary config. Neither a secret of the same name
+    nor another template can fill it.
+    """
     await create_template(lab, b'{{ config "plain" }} {{ config "ca" }} {{ secret "plain" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
     assert shown["inserts"] == ["plain"]

@@ -1,4 +1,6 @@
-"""Templates that use filters unknown to release 0.2.0 need store format 3."""
+"""Template filters added after release 0.2.0 are refused until the store is upgraded to format
+version 3.
+"""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

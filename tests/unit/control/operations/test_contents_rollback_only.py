@@ -90,7 +90,7 @@ async def test_drop_rollback_flag_neither_changes_nor_reveals_another_teams_serv
 
 
 @pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
-async def test_without_the_permission_check_another_teams_service_loses_its_rollback_spec(
+async def test_deployer_can_delete_another_teams_previous_spec_if_permission_check_is_disabled(
     lab, monkeypatch
 ):
     await lab.create_secret("db", **RED)

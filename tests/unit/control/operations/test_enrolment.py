@@ -196,7 +196,9 @@ async def test_only_the_two_newest_node_certificates_stay_valid_after_renewal(la
 async def test_repeating_a_renewal_with_the_same_key_leaves_the_current_certificate_valid(
     lab: ControlLab,
 ):
-    """An agent that never receives the renewal responses still needs its old certificate."""
+    """If renewal responses get lost, an agent keeps retrying with its old certificate, so retries
+    must not invalidate that certificate.
+    """
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
@@ -297,11 +299,11 @@ async def test_node_can_renew_an_expired_certificate_within_the_grace_period(lab
 
 @pytest.mark.threat("T-28")
 @pytest.mark.parametrize("is_recorded", [False, True])
-async def test_cluster_outage_extends_renewal_grace_period_only_if_certificate_expired_in_it(
+async def test_node_can_renew_a_certificate_that_expired_during_a_long_cluster_outage(
     lab: ControlLab, is_recorded: bool
 ) -> None:
-    """This must hold even before the manager has recorded the outage, as when its clock is
-    corrected only after it has started.
+    """An outage extends the grace period for renewal even before the manager has recorded the
+    outage. That case arises if the manager's clock is corrected after it has started.
     """
     away = OfflineNode(lab)
     await away.join()
@@ -317,7 +319,7 @@ async def test_cluster_outage_extends_renewal_grace_period_only_if_certificate_e
 
 
 @pytest.mark.threat("T-28")
-async def test_renewing_an_expired_node_certificate_needs_its_key_and_a_known_serial(
+async def test_returning_node_is_refused_with_a_wrong_key_or_a_superseded_certificate(
     lab: ControlLab,
 ):
     away = OfflineNode(lab)
@@ -366,7 +368,9 @@ async def test_offline_node_cannot_rejoin_with_a_forged_certificate(lab: Control
         await away.request_return()
 
 
-async def test_forged_renewal_does_not_suspend_a_node(lab: ControlLab) -> None:
+async def test_renewal_request_with_a_forged_certificate_does_not_suspend_the_real_node(
+    lab: ControlLab,
+):
     away = OfflineNode(lab)
     await away.join()
     away.certificate = forge_certificate(away, lab.clock.now() + timedelta(days=2), serial=1)
@@ -402,7 +406,7 @@ async def test_evicted_node_does_not_come_back(lab: ControlLab) -> None:
 
 
 @pytest.mark.threat("T-27")
-async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
+async def test_operator_can_enrol_only_once_and_can_then_renew_their_certificate(lab: ControlLab):
     response = await lab.operators.add(
         lab.context(), OperatorDraft(name="eve", role="deployer", labels={"team": "red"})
     )
@@ -447,7 +451,7 @@ async def test_enrolment_token_of_a_removed_operator_is_refused(lab: ControlLab)
         )
 
 
-async def test_deployer_without_scope_is_refused(lab: ControlLab) -> None:
+async def test_deployer_cannot_be_created_without_labels(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest):
         await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="deployer"))
 
@@ -509,14 +513,14 @@ async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
 
 
 @pytest.mark.parametrize("drained", [False, True])
-async def test_node_that_joins_drained_is_recorded_as_drained_by_its_tokens_creator(lab, drained):
+async def test_node_drained_by_its_join_token_records_who_created_the_token(lab, drained):
     token = await lab.create_token(drained=drained)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node = lab.view.nodes[reply["node_id"]].record
     assert node.availability_by == (ADMIN.name if drained else "")
 
 
-async def test_unknown_node_and_replaced_certificate_are_not_renewed(lab):
+async def test_renewal_is_refused_for_an_unknown_node_or_a_superseded_certificate(lab):
     request = csr.make_csr(csr.new_key())
     with pytest.raises(Evicted):
         await lab.enrolment.renew_node(lab.entropy.id(), request)

@@ -114,9 +114,7 @@ async def test_node_is_not_readmitted_after_restore_with_a_certificate_of_a_repl
         await node.admit()
 
 
-async def test_readmitting_a_node_after_a_restore_is_delayed_so_that_an_impostor_is_detected(
-    lab, node
-):
+async def test_readmission_after_a_restore_waits_for_a_possible_impostor_to_connect(lab, node):
     assert not await node.is_waited_for()
     await node.restore()
     assert await node.is_waited_for()
@@ -144,7 +142,7 @@ async def test_node_is_refused_if_the_store_lost_the_record_that_it_joined(lab, 
         await node.request_return()
 
 
-async def test_rejoining_nodes_old_certificate_stays_usable_while_renewal_responses_are_lost(node):
+async def test_returning_node_can_retry_renewal_with_its_old_certificate(node):
     await node.request_return()
     lost = node.record.serials[0]
     await node.request_return()
@@ -152,7 +150,7 @@ async def test_rejoining_nodes_old_certificate_stays_usable_while_renewal_respon
     await node.request_return()
 
 
-async def test_repeatedly_renewing_an_expired_certificate_with_one_key_does_not_grow_node_record(
+async def test_repeated_renewals_with_one_key_store_a_bounded_number_of_certificate_serials(
     node,
 ):
     for _ in range(8):

@@ -74,7 +74,9 @@ def get_exposure_warning(lab: DispatchLab, name: str = "db") -> object:
 
 
 def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
-    """Return how many of the node's versions are still in use, and which secrets to rotate."""
+    """Return how many secret versions that the node received are still valid, and which secrets its
+    eviction would have to rotate.
+    """
     shown: dict[str, Any] = lab.exposure.of_node(AUDITOR, NODE)
     assert sum(row["live"] for row in shown["receipts"]) == shown["live"]
     return shown["live"], [row["secret"] for row in shown["eviction"]]
@@ -110,7 +112,7 @@ async def test_rotating_to_a_different_value_clears_the_warning_about_a_compromi
     assert get_live_exposure(lab) == (0, [])
 
 
-async def test_compromised_value_is_recognised_after_pruning_and_rotating_the_encryption_key(
+async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_is_rotated(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     await evict(lab)
@@ -123,7 +125,7 @@ async def test_compromised_value_is_recognised_after_pruning_and_rotating_the_en
 
 
 @format_2
-async def test_value_compromised_before_a_cluster_upgrade_is_recognised_after_pruning(
+async def test_value_leaked_before_an_upgrade_is_still_recognised_after_its_version_is_pruned(
     lab: DispatchLab,
 ):
     await evict(lab)
@@ -185,7 +187,7 @@ async def test_another_team_cannot_use_compromised_value_warnings_to_guess_a_sec
 
 
 @pytest.mark.threat("T-111")
-async def test_deployer_is_warned_of_reusing_a_leaked_value_only_of_own_secrets_without_a_hook(
+async def test_deployer_is_warned_of_a_leaked_value_unless_its_secret_has_a_rotation_hook(
     lab: DispatchLab,
 ):
     await evict(lab)
@@ -215,7 +217,7 @@ async def test_eviction_records_compromised_values_across_several_transactions(
     assert len(lab.view.exposed_values.values()) == 8
 
 
-async def test_damaged_digests_of_compromised_values_do_not_block_a_rotation(lab: DispatchLab):
+async def test_rotation_succeeds_even_if_the_records_of_leaked_values_are_damaged(lab: DispatchLab):
     await evict(lab)
     lab.view.table(Kind.EXPOSED_VALUE).poison("damaged")
     assert (await rotate(lab, STOLEN))["must_rotate"] == MARK

@@ -75,7 +75,7 @@ async def test_secret_where_command_lists_versions_nodes_and_services(lab: Dispa
     assert [row["version"] for row in get_receipts(lab.exposure.where(AUDITOR, "db", 1))] == [1]
 
 
-async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
+async def test_table_of_which_node_has_which_secret_is_paginated_on_both_axes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deliveries, "NODES", 1)
@@ -187,7 +187,7 @@ async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> 
     assert len(get_receipts(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
-async def test_version_that_an_evicted_node_had_is_not_counted_as_live_after_rotations(
+async def test_version_delivered_to_an_evicted_node_no_longer_counts_as_valid_after_rotations(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -316,7 +316,7 @@ def test_delivery_receipts_are_indexed_by_secret() -> None:
     assert held_versions(view, NodeId("n3")) == {"one": {2}}
 
 
-async def test_truncated_report_keeps_newest_delivery_receipts_and_counts_all(lab: DispatchLab):
+async def test_truncated_delivery_report_still_counts_all_deliveries(lab: DispatchLab):
     await lab.create_secret("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None

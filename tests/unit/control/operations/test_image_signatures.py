@@ -60,7 +60,9 @@ async def test_signature_counts_for_the_signers_teams_at_signing_time(signing):
     assert signing.missing(OLD) == []
 
 
-async def test_image_signer_from_an_sso_group_is_reported_after_leaving_the_group(lab, signing):
+async def test_status_warns_of_an_image_signer_whose_sso_group_was_removed_from_the_team(
+    lab, signing
+):
     await signing.add_signer("pat", groups=("builders",))
     with pytest.raises(PermissionDenied, match="you are in none"):
         await signing.sign("pat", OLD)
@@ -77,7 +79,7 @@ async def test_image_signer_from_an_sso_group_is_reported_after_leaving_the_grou
 
 
 @pytest.mark.threat("T-120")
-async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, signing):
+async def test_image_signature_is_refused_if_malformed_or_made_by_another_operator(lab, signing):
     ritas = signing.signers["rita"].sign(OLD)
     for name, document, refusal in (
         ("rita", ritas.replace(OLD, NEW), MalformedSignature),
@@ -94,7 +96,7 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
     assert len(lab.view.image_signatures) == 0
 
 
-async def test_malformed_and_foreign_signatures_are_audited_separately(lab, signing):
+async def test_audit_counts_refused_image_signatures_separately_for_each_cause(lab, signing):
     ritas = signing.signers["rita"].sign(OLD)
     for document in ("no signature", signing.signers["sam"].sign(OLD), ritas.replace(OLD, NEW)):
         with pytest.raises((MalformedSignature, ForeignSignature)):

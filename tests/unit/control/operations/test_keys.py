@@ -70,7 +70,9 @@ async def test_unlock_keys_can_be_added_replaced_and_removed(cluster: Initialise
             await change
 
 
-async def test_unlock_key_with_a_wrong_verifier_is_invalid(cluster: InitialisedCluster) -> None:
+async def test_unlock_key_fails_verification_if_only_its_public_key_matches(
+    cluster: InitialisedCluster,
+):
     keys = UnlockKeys(cluster.cases.requests)
     half = UnlockKeyDraft(public_key=cluster.unlock_key.half.public_key, verifier=bytes(32))
     assert keys.verify(ADA, half)["valid"] is False

@@ -1,4 +1,6 @@
-"""A request to rotate the store's encryption key adds one key, even if it is resent elsewhere."""
+"""A request to rotate the store's encryption key adds only one key, even if it is resent to another
+manager.
+"""
 
 import asyncio
 
@@ -50,7 +52,7 @@ async def test_resent_key_rotation_request_waits_for_the_original_rotation_on_an
     assert (await managers[1][1].rotate(build_context(stores)))["epoch"] == 3
 
 
-async def test_another_manager_continues_reencrypting_records_in_batches(
+async def test_reencryption_started_by_one_manager_can_be_finished_by_another(
     stores: StoreFixture, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keys, "RESEAL_S", 0.0)

@@ -42,7 +42,7 @@ def list_leftovers(lab, principal=ADMIN):
 
 @pytest.mark.threat("T-137")
 @pytest.mark.control("T-137", without="cluster/control/rules/rights/leftovers.py::find_leftovers")
-async def test_removing_accounts_that_a_removed_admin_created_includes_indirectly_created_admins(
+async def test_removing_an_admin_also_lists_the_admins_that_they_created_indirectly(
     lab, monkeypatch
 ):
     async def identity_outlives(leaver):
@@ -100,7 +100,7 @@ async def test_reusing_a_removed_admins_name_does_not_change_the_list_of_what_th
     assert set(list_leftovers(lab)) == {"operator/old"}
 
 
-async def test_what_two_removed_admins_of_one_name_created_is_listed_separately_across_restores(
+async def test_accounts_created_by_two_admins_with_the_same_name_are_told_apart_after_a_restore(
     lab,
 ):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
@@ -134,7 +134,7 @@ async def test_creator_of_an_operator_from_an_older_release_is_found_in_the_audi
     assert set(list_leftovers(lab)) == {"operator/first", "operator/second"}
 
 
-async def test_store_format_2_lists_what_removed_admins_created_and_operators_of_unknown_origin(
+async def test_removing_an_admin_lists_what_they_created_even_in_an_old_store_format(
     tmp_path, seed
 ):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
@@ -157,7 +157,7 @@ async def test_store_format_2_lists_what_removed_admins_created_and_operators_of
             )
 
 
-async def test_trust_token_created_by_a_removed_admin_is_listed_with_its_node(lab):
+async def test_removing_an_admin_lists_the_node_trust_token_that_they_created(lab):
     await lab.write(build_node_record("n1"))
     await lab.tokens.create(
         lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)

@@ -117,7 +117,7 @@ async def test_pending_manager_is_deleted_after_an_hour(lab: ControlLab, joiner:
     await JoiningManager(lab, await lab.create_token(TokenRole.MANAGER)).join()
 
 
-async def test_manager_certificate_names_its_recorded_addresses(
+async def test_manager_certificate_contains_its_host_name_and_ip_address(
     lab: ControlLab, joiner: JoiningManager
 ) -> None:
     reply = await joiner.join()

@@ -88,7 +88,9 @@ async def test_managers_name_is_freed_when_its_removal_finishes(three: ThreeMana
         await three.begin_removal("manager-2")
 
 
-async def test_only_a_manager_finishes_a_removal_and_only_after_it_has_begun(three: ThreeManagers):
+async def test_manager_removal_can_be_finished_only_by_a_manager_and_only_once_begun(
+    three: ThreeManagers,
+):
     await three.removal.finish(build_manager_principal(), ManagerId("m2"))
     assert three.state("m2") is ManagerState.ACTIVE
     await three.begin_removal("m2")

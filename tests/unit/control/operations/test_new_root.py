@@ -81,7 +81,7 @@ async def test_old_ca_keys_are_refused_after_each_of_two_root_ca_rotations(rotat
 
 
 @pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
-async def test_new_join_tokens_trust_the_old_root_ca_if_its_key_is_not_replaced(
+async def test_new_join_tokens_still_trust_the_old_root_ca_if_a_rotation_reuses_its_key(
     rotation, monkeypatch
 ):
     async def does_new_token_name_old_root():
@@ -128,7 +128,7 @@ def verify_with_openssl(der, root_file):
     subprocess.run(command, input=encode_pem([der]), check=True, capture_output=True)
 
 
-async def test_repeated_request_starts_no_second_root_ca_rotation_while_intermediates_rotate(
+async def test_repeated_request_starts_no_second_root_ca_rotation_while_one_is_unfinished(
     rotation,
 ):
     first = await rotation.start()
@@ -152,7 +152,7 @@ async def test_root_ca_rotation_is_refused_during_a_separate_intermediate_rotati
         await rotation.start()
 
 
-async def test_root_ca_rotation_is_refused_while_any_agent_may_be_too_old(rotation):
+async def test_root_ca_rotation_is_refused_while_an_agent_has_an_old_or_unknown_version(rotation):
     lab = rotation.lab
     old = await lab.join("old")
     await lab.set_node_state(old, NodeState.DOWN, agent_version="0.6.0")
@@ -175,7 +175,7 @@ async def test_root_ca_rotation_deletes_unused_join_tokens(rotation):
     assert list(lab.view.join_tokens.values()) == used
 
 
-async def test_workload_ca_rotation_still_pauses_between_steps_after_control_ca_rotation_ends(
+async def test_finishing_one_ca_rotation_does_not_make_another_skip_its_pause_between_steps(
     rotation,
 ):
     lab = rotation.lab

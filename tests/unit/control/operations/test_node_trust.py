@@ -65,7 +65,7 @@ async def test_trust_token_needs_an_admin_and_lasts_at_most_24_hours(lab: Contro
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_created_by_the_root_user_rekeys_only_the_node_it_was_made_for(lab):
+async def test_root_user_can_create_a_token_that_replaces_the_key_of_one_node(lab):
     node_id, _ = await lab.join("n1"), await lab.join("n2")
     (old,), draft = get_node_serials(lab, node_id), TrustTokenDraft(ttl_s=60.0)
     created = await build_node_trust(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
@@ -78,7 +78,7 @@ async def test_trust_token_created_by_the_root_user_rekeys_only_the_node_it_was_
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_only_gives_its_own_node_a_new_key(lab: ControlLab) -> None:
+async def test_token_for_replacing_a_node_key_cannot_be_used_for_anything_else(lab: ControlLab):
     key = new_key()
     first, second = await lab.join("n1", key=key), await lab.join("n2")
     token = await create_trust_token(lab, "n1")

@@ -11,7 +11,7 @@ from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import AUDITOR, DEPLOYER, MANAGER, ControlLab
 
 
-async def test_node_inspect_shows_state_and_protection_strength(lab: ControlLab) -> None:
+async def test_node_inspect_shows_its_state_and_how_strongly_it_protects_secrets(lab: ControlLab):
     node_id = await lab.join("n1", ready=False)
     assert lab.nodes.inspect(AUDITOR, "n1")["state"] == "unknown"
     await lab.set_node_state(node_id, NodeState.READY, strength="weak", mounts="given")

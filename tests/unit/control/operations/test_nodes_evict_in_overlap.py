@@ -127,7 +127,7 @@ async def test_manual_rotation_gives_a_compromised_version_no_overlap_period(rot
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
 
 
-async def test_eviction_demands_rotation_if_revocation_was_abandoned_and_extra_passwords_exist(
+async def test_eviction_demands_another_rotation_if_an_unrevoked_password_may_remain(
     rotating: RotationLab,
 ) -> None:
     await rotate_with_overlap(rotating)
@@ -142,7 +142,7 @@ async def test_eviction_demands_rotation_if_revocation_was_abandoned_and_extra_p
 @pytest.mark.parametrize(
     ("first_version", "outcome"), [(1, "nothing to do"), (1_000, "must be rotated")]
 )
-async def test_eviction_demands_rotation_for_an_accounts_unknown_password_only_after_a_restore(
+async def test_eviction_treats_an_unknown_extra_password_as_stolen_only_after_a_restore(
     rotating: RotationLab, first_version: int, outcome: str
 ) -> None:
     lab = rotating.control
@@ -160,7 +160,7 @@ async def test_rotation_overlap_option_is_refused_until_a_cluster_upgrade_is_fin
 
 
 @pytest.mark.parametrize("hook", ["", "other", None])
-async def test_eviction_warns_of_a_password_whose_rotation_hook_was_removed_or_replaced(
+async def test_eviction_warns_if_the_hook_needed_to_revoke_a_password_was_removed_or_replaced(
     rotating: RotationLab, hook: str | None
 ) -> None:
     """The case `hook=None` removes the secret's rotation schedule together with its hook."""

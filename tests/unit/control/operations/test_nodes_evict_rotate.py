@@ -149,7 +149,7 @@ async def test_repeating_an_eviction_retries_a_rotation_that_could_not_start(
     assert response.body["operation"] == operation_id(node_id)
 
 
-async def test_repeated_evictions_start_only_one_hook_rotation(lab: DispatchLab) -> None:
+async def test_repeating_an_eviction_starts_no_second_rotation(lab: DispatchLab) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
     await deliver(lab, rotating.node_id)
@@ -185,7 +185,7 @@ async def test_repeating_an_interrupted_eviction_finishes_it(lab: DispatchLab) -
     assert len(links) == 1, "the second time there was nothing left to write"
 
 
-async def test_a_resent_request_evicts_once(lab: DispatchLab) -> None:
+async def test_resent_eviction_request_gets_the_original_response(lab: DispatchLab) -> None:
     await join_node_with_secrets(lab, "db")
     context = lab.context()
     first = await lab.evictions.evict(context, NODE, Eviction(rotate=True))

@@ -73,7 +73,7 @@ async def test_node_reserved_for_labels_runs_only_services_with_one_of_those_lab
     assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
-async def test_replica_moves_off_nodes_reserved_for_another_team_without_revealing_that_team(lab):
+async def test_replica_leaves_a_node_that_becomes_reserved_for_another_team(lab):
     await lab.create_service("shop", labels=RED)
     (first,) = await place_service(lab, "shop")
     await reserve(lab, first, "team=blue")
@@ -131,7 +131,7 @@ async def test_restriction_that_would_end_running_tasks_needs_confirmation(lab):
     assert await place_service(lab, "shop") == {"prod"}
 
 
-async def test_permission_to_use_a_secret_does_not_allow_unconfining_it_or_reserving_a_node(lab):
+async def test_permission_to_use_a_secret_does_not_allow_changing_node_restrictions(lab):
     bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "team=blue": Level.USE})
     await confine(lab, "db", PROD)
     with pytest.raises(PermissionDenied):
@@ -144,7 +144,9 @@ async def test_permission_to_use_a_secret_does_not_allow_unconfining_it_or_reser
 @pytest.mark.control(
     "T-141", without="cluster/control/rules/rights/reserved_labels.py::check_given_labels"
 )
-async def test_operator_cannot_set_a_reserved_label_that_they_do_not_control(lab, monkeypatch):
+async def test_operator_must_control_a_label_to_set_it_once_nodes_are_reserved_for_it(
+    lab, monkeypatch
+):
     bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
     tagged = {**RED, "zone": "pci"}
     await lab.create_service("old", labels=tagged)
@@ -178,7 +180,7 @@ async def test_operator_who_controls_a_label_may_set_it_even_if_nodes_are_reserv
     assert await place_service(lab, "pay") == lab.get_placed_nodes("shop") == {"prod", "laptop"}
 
 
-async def test_reserving_a_node_for_a_label_lists_other_teams_services_with_that_label(lab):
+async def test_reserving_a_node_for_a_label_reports_services_of_other_teams_that_carry_it(lab):
     await lab.create_service("shop", labels={**RED, "zone": "pci"})
     await lab.create_service("pay", labels={"zone": "pci"}, uid=21_001)
     with pytest.raises(Conflict):
@@ -200,7 +202,7 @@ async def test_join_token_with_reserved_for_option_reserves_its_nodes_for_that_l
         await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
-async def test_node_and_secret_restrictions_are_refused_if_invalid_or_before_a_cluster_upgrade(lab):
+async def test_placement_restrictions_are_refused_if_invalid_or_the_store_format_is_too_old(lab):
     for wrong in ("team", "=blue", "team=a b", "team==blue"):
         with pytest.raises(InvalidRequest):
             await reserve(lab, "prod", wrong)

@@ -15,7 +15,7 @@ BLUE = {"team": "blue"}
 
 
 @pytest.mark.threat("T-66")
-async def test_removed_services_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
+async def test_reusing_the_name_of_a_removed_service_does_not_reveal_its_rollout(lab: ControlLab):
     await lab.create_service("pay", labels=BLUE)
     (theirs,) = lab.view.rollouts
     await lab.services.remove(lab.context(), "pay")
@@ -31,7 +31,7 @@ async def test_removed_services_rollout_is_hidden_from_new_owner_of_its_name(lab
 
 
 @pytest.mark.threat("T-66")
-async def test_removed_secrets_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
+async def test_reusing_the_name_of_a_removed_secret_does_not_reveal_its_rollout(lab: ControlLab):
     await lab.create_secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     (theirs,) = lab.view.rollouts

@@ -98,7 +98,9 @@ async def test_database_rotation_hook_cannot_be_combined_with_a_custom_value_for
         await rotating.scheduled.set_schedule(rotating.control.context(), "db", draft)
 
 
-async def test_rotation_without_a_hook_ends_with_its_rollout(lab: ControlLab) -> None:
+async def test_rotation_without_a_hook_completes_without_calling_an_external_system(
+    lab: ControlLab,
+):
     rotating = RotationLab(lab)
     await rotating.initialise(hook="")
     await rotating.start()
@@ -128,7 +130,7 @@ async def test_two_managers_do_not_start_the_same_rotation_twice(
     assert len(rotating.control.view.rotations) == 1
 
 
-async def test_rotation_request_is_queued_once_the_running_rotation_is_rolling_out(
+async def test_rotation_request_is_queued_if_an_earlier_rotation_is_already_being_delivered(
     rotating: RotationLab,
 ) -> None:
     await rotating.start()
@@ -141,7 +143,9 @@ async def test_rotation_request_is_queued_once_the_running_rotation_is_rolling_o
     assert rotating.secret.primary.number == 3
 
 
-async def test_rotation_without_a_schedule_needs_a_generator(rotating: RotationLab) -> None:
+async def test_rotation_request_must_specify_a_value_generator_if_the_secret_has_no_schedule(
+    rotating: RotationLab,
+):
     await rotating.control.create_secret("other")
     context = rotating.control.context()
     with pytest.raises(InvalidRequest, match=r"name one: --generate password, .* makes a password"):

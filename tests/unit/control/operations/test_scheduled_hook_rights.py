@@ -47,7 +47,7 @@ async def test_deployer_cannot_pass_chosen_text_to_a_rotation_hook(reds: Rotatio
 
 
 @pytest.mark.threat("T-68")
-async def test_adding_a_rotation_hook_requires_restating_the_secrets_custom_value_format(
+async def test_custom_value_format_must_be_given_again_when_a_rotation_hook_is_added(
     lab: ControlLab,
 ):
     rotating = RotationLab(lab)
@@ -67,7 +67,9 @@ async def test_deployer_may_start_a_rotation_that_calls_the_secrets_hook(reds: R
     assert reds.secret.primary.number == 2
 
 
-async def test_admins_manual_rotation_warns_that_the_hook_was_not_called(reds: RotationLab) -> None:
+async def test_setting_a_value_manually_warns_that_the_rotation_hook_was_not_called(
+    reds: RotationLab,
+):
     context = reds.control.context()
     response = await reds.control.secrets.rotate(context, "db", SecretBytes(b"known to the party"))
     assert response.body["hook_not_called"] == "party"

@@ -105,7 +105,7 @@ async def test_resent_request_gets_the_original_response(lab: ControlLab) -> Non
     assert len(lab.secrets.list(AUDITOR).entries) == 2
 
 
-async def test_request_id_of_another_caller_is_refused(lab: ControlLab) -> None:
+async def test_request_id_already_used_by_another_caller_is_refused(lab: ControlLab) -> None:
     context = lab.context()
     await lab.secrets.create(context, "db", {}, SecretBytes(b"1"))
     with pytest.raises(RequestIdReused):

@@ -156,7 +156,9 @@ async def shared(lab: ControlLab) -> ControlLab:
 
 
 @pytest.mark.threat("T-70")
-async def test_deployer_sees_own_services_by_name_and_others_as_a_count(shared: ControlLab) -> None:
+async def test_deployer_sees_only_a_count_of_the_other_teams_services_that_use_a_secret(
+    shared: ControlLab,
+):
     context = shared.context(DEPLOYER)
     for shown in (
         shared.secrets.inspect(DEPLOYER, "db"),
@@ -176,7 +178,9 @@ async def test_deployer_sees_own_services_by_name_and_others_as_a_count(shared: 
 
 
 @pytest.mark.threat("T-70")
-async def test_refused_label_change_counts_hidden_services_without_naming_them(lab: ControlLab):
+async def test_error_for_a_refused_label_change_does_not_name_services_of_other_deployers(
+    lab: ControlLab,
+):
     """Removing a secret's label can take access from another deployer, whose service names must
     stay private.
     """

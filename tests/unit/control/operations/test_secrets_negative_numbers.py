@@ -72,7 +72,9 @@ async def submit_draft(lab: ControlLab, draft: type[Body], **fields: object) -> 
 
 
 @pytest.mark.parametrize(("draft", "name"), list_cases())
-async def test_number_below_zero_is_refused(lab: ControlLab, draft: type[Body], name: str) -> None:
+async def test_negative_number_in_a_request_field_is_refused(
+    lab: ControlLab, draft: type[Body], name: str
+):
     await lab.create_secret("db")
     with pytest.raises(InvalidRequest):
         await submit_draft(lab, draft, **{name: -1})

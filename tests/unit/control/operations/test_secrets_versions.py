@@ -219,7 +219,9 @@ async def test_expiry_of_the_primary_version_can_be_set_and_cleared(lab: Control
     assert lab.secrets.inspect(AUDITOR, "db")["expires_at"] is None
 
 
-async def test_expiry_warnings_are_logged_once_and_the_version_stays_primary(lab: ControlLab):
+async def test_secret_expiry_is_logged_once_and_does_not_retire_the_primary_version(
+    lab: ControlLab,
+):
     await lab.secrets.create(
         lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(expires_in_s=8 * DAY_S)
     )

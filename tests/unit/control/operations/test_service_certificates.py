@@ -168,7 +168,7 @@ async def test_without_the_placement_check_a_node_gets_any_services_certificate(
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_no_certificate_is_issued_after_removing_node_service_or_certificate_option(
+async def test_no_certificate_is_issued_once_the_node_service_or_certificate_option_is_removed(
     lab: ControlLab, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -294,7 +294,7 @@ class CutOffEngine(WatchedEngine):
         return await self._engine.transact(request_id, compares, operations)
 
 
-async def test_service_under_a_signing_policy_gets_a_certificate_only_if_its_agent_checks_images(
+async def test_service_requiring_signed_images_gets_a_certificate_only_if_its_agent_checks_them(
     lab,
 ):
     requested = *await place_service(lab), csr.make_csr(csr.new_key())
@@ -319,13 +319,13 @@ async def test_stopped_or_orphaned_task_gets_no_certificate(lab, ended):
         await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
 
 
-async def test_no_certificate_is_issued_without_a_trust_anchor(lab):
+async def test_no_service_certificate_is_issued_if_the_self_signed_ca_certificate_is_missing(lab):
     await lab.write(replace(lab.view.authorities["workload"].record, anchor=b""))
     with pytest.raises(Conflict):
         await build_issuer(lab).issue(*await place_service(lab), csr.make_csr(csr.new_key()))
 
 
-async def test_task_record_is_written_once_per_ca_rotation_step(lab):
+async def test_second_certificate_in_one_ca_rotation_step_does_not_rewrite_the_task_record(lab):
     node_id, service_id = await place_service(lab)
     issuer, request = build_issuer(lab), csr.make_csr(csr.new_key())
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")

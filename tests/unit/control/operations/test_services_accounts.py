@@ -41,7 +41,7 @@ def get_spec(lab: ControlLab) -> ServiceSpec:
 
 
 @pytest.mark.threat("T-63")
-async def test_only_an_admin_may_set_a_services_unix_account_and_it_survives_deployer_updates(
+async def test_only_an_admin_may_choose_the_unix_account_of_a_service(
     lab: ControlLab,
 ):
     with pytest.raises(PermissionDenied, match=r"service\.account"):
@@ -139,7 +139,7 @@ async def test_unix_accounts_and_custom_uid_range_are_refused_until_cluster_upgr
 
 
 @as_first_release
-async def test_any_newer_spec_field_is_refused_until_a_cluster_upgrade_is_finished(
+async def test_newly_introduced_spec_field_is_refused_until_a_cluster_upgrade_is_finished(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(INTRODUCED, FORMAT_2, {*INTRODUCED[FORMAT_2], "service.spec.logs"})

@@ -90,7 +90,9 @@ async def test_team_can_reuse_the_name_of_its_removed_service(lab: ControlLab) -
     assert lab.services.inspect(BEA, "pay")["name"] == "pay"
 
 
-async def test_reserved_names_are_listed_for_their_team_and_auditors(lab: ControlLab) -> None:
+async def test_owning_team_and_auditors_can_list_the_reserved_names_of_removed_services(
+    lab: ControlLab,
+):
     for name in ("pay", "api", "web"):
         await create_and_remove_service(lab, name, env=name)
     (first, *_) = lab.services.names.list(BOB)["names"]
@@ -223,7 +225,9 @@ async def test_services_created_concurrently_get_distinct_uids(lab: ControlLab, 
     assert len(set(given)) == len(given)
 
 
-async def test_legacy_default_uid_65534_gets_an_automatic_id(lab: ControlLab) -> None:
+async def test_service_that_requests_the_old_default_uid_65534_is_assigned_another_uid(
+    lab: ControlLab,
+):
     await lab.services.create(lab.context(), build_service_draft("web", uid=65_534, gid=65_534))
     uid, gid = get_ids(lab)
     assert uid == gid
@@ -276,7 +280,7 @@ async def test_service_update_keeps_a_legacy_uid_and_gid_outside_the_allowed_ran
 
 
 @pytest.mark.threat("T-61")
-async def test_legacy_gid_outside_the_range_cannot_become_the_uid(lab: ControlLab) -> None:
+async def test_service_cannot_use_its_out_of_range_legacy_gid_as_its_uid(lab: ControlLab) -> None:
     await create_legacy_service(lab, 70, 1_000)
     with pytest.raises(InvalidRequest, match="outside"):
         await lab.services.update(
@@ -304,8 +308,12 @@ def test_id_range_always_excludes_uid_65534() -> None:
     assert 65_534 not in IdRange.parse("60000-70000")
 
 
-async def test_status_warns_of_services_that_run_commands_under_a_legacy_uid(lab: ControlLab):
-    """Only operators who can see the service get the warning, and its suggested fix works."""
+async def test_status_warns_of_a_service_that_runs_commands_under_an_out_of_range_uid(
+    lab: ControlLab,
+):
+    """Release 0.1.0 accepted uids outside today's allowed range. Operators who can see such a
+    service are told which command fixes it.
+    """
     check = HealthDraft(command=("/bin/check",))
     await create_legacy_service(lab, 70, 70, health=check, labels={"team": "blue"})
     await lab.join("n1")

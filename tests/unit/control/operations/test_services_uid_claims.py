@@ -10,7 +10,9 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_
 
 
 @pytest.mark.threat("T-64")
-async def test_service_that_changes_to_a_used_uid_does_not_displace_its_holder(lab: ControlLab):
+async def test_service_keeps_its_node_when_another_service_switches_to_the_same_uid(
+    lab: ControlLab,
+):
     await lab.join("n1")
     duty = lab.duty()
     await lab.create_service("old", uid=21_001, is_global=True)

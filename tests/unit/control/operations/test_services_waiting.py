@@ -20,7 +20,7 @@ async def test_global_service_reports_nodes_skipped_for_a_uid_conflict(lab: Cont
     assert waiting.startswith("it is missing on 1 of the nodes that fit: another service has")
 
 
-async def test_uid_conflict_is_reported_before_placement_runs(lab: ControlLab) -> None:
+async def test_uid_conflict_between_services_is_reported_before_any_task_is_moved(lab: ControlLab):
     await lab.join("n1")
     await lab.create_service("first", uid=21_001)
     await lab.create_service("second", uid=21_002)

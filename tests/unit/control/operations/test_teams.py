@@ -127,7 +127,7 @@ async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services_f
 
 
 @pytest.mark.threat("T-102")
-async def test_removing_member_whose_service_spans_two_teams_needs_keep_services_flag(
+async def test_removing_a_member_needs_confirmation_if_they_attached_a_secret_across_teams(
     team: TeamLab,
 ):
     """A member of two teams can attach one team's secret to the other's service. Once that member
@@ -186,11 +186,11 @@ async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamL
 
 
 @pytest.mark.threat("T-101")
-async def test_demoted_member_cannot_write_and_removed_operator_loses_team_membership(
+async def test_demoting_or_removing_a_team_member_ends_their_rights_immediately(
     team: TeamLab,
 ):
-    """A demotion also stops requests that were authenticated before it. A new operator who reuses a
-    removed one's name inherits no team.
+    """A demotion stops even requests that are already authenticated. After a removal, a new
+    operator with the same name inherits no team.
     """
     lab, ann = team.lab, team.get_principal("ann")
     await team.update_team(members={"ann": "view"})

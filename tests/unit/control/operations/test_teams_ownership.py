@@ -1,4 +1,6 @@
-"""Tests projects that are closed to outsiders, and what a team keeps after losing a grant."""
+"""Tests who may add objects to a project (a label with quotas), and which objects a team still
+controls after it loses access to a label.
+"""
 
 import pytest
 
@@ -56,7 +58,7 @@ async def update_team(lab, **fields):
 
 
 @pytest.mark.threat("T-147")
-async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) -> None:
+async def test_outsider_cannot_give_an_object_the_label_of_a_closed_project(lab: ControlLab):
     await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
     await lab.services.create(
         build_context(lab, "ci"), build_service_draft("web", labels=SHOP | BLUE, uid=None)
@@ -89,7 +91,7 @@ async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) ->
 @pytest.mark.control(
     "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
 )
-async def test_without_the_closed_project_check_an_outsider_can_use_up_a_projects_quota(
+async def test_outsider_can_use_up_a_teams_quota_if_the_closed_project_check_is_disabled(
     lab, monkeypatch
 ):
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
@@ -104,7 +106,7 @@ async def test_without_the_closed_project_check_an_outsider_can_use_up_a_project
 
 
 @pytest.mark.threat("T-147")
-async def test_team_can_remove_outsiders_objects_from_its_project(lab: ControlLab) -> None:
+async def test_team_can_remove_objects_that_outsiders_added_to_its_quota(lab: ControlLab) -> None:
     for name in ("idle", "used"):
         await lab.secrets.create(build_context(lab, "ci"), name, SHOP | BLUE, VALUE)
     await lab.configs.create(build_context(lab, "ci"), "conf", SHOP | BLUE, VALUE)
@@ -130,7 +132,7 @@ async def test_team_can_remove_outsiders_objects_from_its_project(lab: ControlLa
     assert project["services"] == 0
 
 
-async def test_team_cannot_move_its_own_secret_out_of_its_project(lab: ControlLab) -> None:
+async def test_team_cannot_remove_the_team_label_from_its_own_secret(lab: ControlLab) -> None:
     await lab.secrets.create(build_context(lab, "ann"), "own", BLUE | {"tier": "web"}, VALUE)
     with pytest.raises(PermissionDenied):
         await lab.secrets.set_labels(build_context(lab, "ann"), "own", LabelChange(remove=["team"]))
@@ -166,7 +168,7 @@ async def test_grant_withdrawal_lists_objects_that_the_team_still_controls(lab: 
 @pytest.mark.control(
     "T-148", without="cluster/control/rules/rights/remaining_reach.py::find_remaining_reach"
 )
-async def test_team_keeps_a_secret_unnoticed_if_grant_withdrawal_does_not_list_remaining_access(
+async def test_team_keeps_access_unnoticed_if_the_report_of_remaining_access_is_disabled(
     lab, monkeypatch
 ) -> None:
     await relabel_prod_objects(lab)
@@ -176,7 +178,7 @@ async def test_team_keeps_a_secret_unnoticed_if_grant_withdrawal_does_not_list_r
     await lab.secrets.rotate(build_context(lab, "ann"), "moved", VALUE)
 
 
-async def test_team_removal_lists_objects_that_its_deployer_still_controls(lab: ControlLab) -> None:
+async def test_removing_a_team_lists_objects_that_a_former_member_still_controls(lab: ControlLab):
     await update_team(lab, members={"ci": "control"})
     await lab.create_secret("db", **BLUE)
     await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(add=SHOP))
@@ -187,7 +189,7 @@ async def test_team_removal_lists_objects_that_its_deployer_still_controls(lab: 
 
 
 @pytest.mark.threat("T-104")
-async def test_generated_rotation_counts_toward_quota_before_its_value_is_stored(lab, tmp_path):
+async def test_pending_rotation_reserves_quota_for_the_value_that_it_will_generate(lab, tmp_path):
     scheduled = Scheduled(lab.requests, lab.entropy, HookDirectory(tmp_path))
     for name in ("a", "b"):
         await lab.create_secret(name, b"1", **BLUE)

@@ -127,7 +127,7 @@ async def test_duplicate_or_invalid_project_is_refused(
 
 
 @pytest.mark.threat("T-104")
-async def test_deployer_sees_only_projects_that_cover_their_scope(lab: ControlLab) -> None:
+async def test_deployer_sees_only_the_project_quotas_that_apply_to_their_labels(lab: ControlLab):
     projects = await create_project(lab, secrets=1)
     await projects.create(
         lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_secrets=0)

@@ -54,7 +54,9 @@ async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, 
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
-async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab, team, withdraw):
+async def test_withdrawing_access_to_a_secret_is_refused_while_a_service_is_still_detaching_it(
+    lab, team, withdraw
+):
     await lab.create_service("web", "shared-db", labels=BLUE)
     await lab.join("n1")
     await lab.run_rounds(lab.duty())
@@ -67,7 +69,7 @@ async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab
     assert "--secret-rm" not in refused.value.message
 
 
-async def test_refused_service_rollback_gives_the_previous_spec_as_the_cause(lab, team):
+async def test_rollback_error_explains_that_the_previous_spec_uses_a_forbidden_secret(lab, team):
     await lab.create_service("web", "red-db", labels=BLUE)
     ann = team.get_principal("ann")
     with pytest.raises(PermissionDenied, match=r"^the service holds a secret"):

@@ -130,7 +130,7 @@ async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
     assert lab.tokens.list(AUDITOR)["tokens"] == []
 
 
-async def test_join_token_that_reserves_nodes_for_a_label_lists_the_services_with_that_label(lab):
+async def test_creating_a_join_token_reserved_for_a_label_reports_services_with_that_label(lab):
     await lab.create_service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)

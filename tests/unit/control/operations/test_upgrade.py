@@ -84,7 +84,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_store_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
+async def test_existing_features_keep_working_until_a_store_format_upgrade_is_finished(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
@@ -98,8 +98,10 @@ async def test_store_format_2_keeps_its_features_until_the_upgrade_to_3_is_finis
     require_format(lab.view, FORMAT_3, "a feature of format 3")
 
 
-def test_no_feature_check_compares_against_whichever_store_format_is_newest() -> None:
-    """A feature that needs "the newest format" would stop working once a format is added."""
+def test_no_feature_check_uses_the_newest_format_constant() -> None:
+    """A feature must require a fixed store format. If it required `NEWEST_FORMAT`, it would stop
+    working on existing stores whenever a release adds a format.
+    """
     root = Path(strongroom.cluster.__file__).parent
     users = {
         str(path.relative_to(root))
@@ -152,7 +154,9 @@ async def test_only_an_admin_finishes_an_upgrade(lab: ControlLab, stores: StoreF
     assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, stores: StoreFixture):
+async def test_rotating_the_store_encryption_key_keeps_the_store_format(
+    lab: ControlLab, stores: StoreFixture
+):
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy))
     assert await load_stored_format(stores) == FIRST_FORMAT
 
@@ -160,7 +164,9 @@ async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, store
 async def test_join_token_for_drained_nodes_is_refused_until_a_cluster_upgrade_is_finished(
     lab: ControlLab,
 ):
-    """A manager of 0.1.0 would drop the `drained` field, and give the token's nodes secrets."""
+    """A manager of release 0.1.0 would ignore a join token's `drained` field, and so deliver
+    secrets to nodes that should get none yet.
+    """
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await lab.create_token(drained=True)
     await lab.create_token()

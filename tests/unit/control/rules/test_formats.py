@@ -117,8 +117,8 @@ async def record_backup_status(lab: ControlLab) -> None:
 
 
 async def back_up_by_schedule(lab: ControlLab) -> None:
-    """Run a scheduled backup directly, since the format check in its wrapper `attempt` would fail
-    before the check under test.
+    """Run a scheduled backup, bypassing `ScheduledBackups.attempt`. That method has its own store
+    format check, which would hide the one under test.
     """
     schedule = Schedule(60.0, Path("unused"), 1, (), "first", Path("unused"))
     backups = ScheduledBackups(schedule, None, lab.requests, lab.holder().principal, MANAGER)
@@ -295,7 +295,7 @@ async def stores(tmp_path: Path, seed: int, row: str) -> AsyncIterator[StoreFixt
 
 
 @pytest.mark.parametrize("row", ROWS)
-async def test_each_format_check_refuses_the_preceding_store_format(
+async def test_each_store_format_check_refuses_a_store_that_is_one_version_too_old(
     lab: ControlLab, guards: dict[str, tuple[str, int]], row: str
 ) -> None:
     needed, request = ROWS[row]

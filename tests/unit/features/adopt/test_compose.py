@@ -110,7 +110,7 @@ def test_compose_leaves_another_teams_service_alone_despite_its_compose_label(
     assert all(request.method == "GET" for request in manager.requests)
 
 
-def test_compose_up_without_secrets_refuses_an_existing_service_with_other_labels(
+def test_compose_up_refuses_a_service_with_different_labels_even_if_it_adds_no_secret(
     run, manager, context
 ) -> None:
     stub_service(manager, {"compose": "", "team": "red"})
@@ -120,7 +120,7 @@ def test_compose_up_without_secrets_refuses_an_existing_service_with_other_label
     ]
 
 
-def test_compose_up_updates_a_service_whose_extra_label_grants_no_rights(
+def test_compose_up_updates_a_service_despite_an_extra_label_that_grants_no_access(
     run, manager, context
 ) -> None:
     stub_service(manager, {"team": "blue", "note": "x"}, {"owner_labels": ["team"]})
@@ -132,7 +132,7 @@ def test_compose_up_updates_a_service_whose_extra_label_grants_no_rights(
 
 @pytest.mark.threat("T-145")
 @pytest.mark.parametrize("field", ["health", "on_change"])
-def test_compose_up_adds_no_secret_to_a_service_whose_spec_contains_commands(
+def test_compose_up_refuses_to_add_a_secret_to_a_service_whose_commands_could_read_it(
     run, manager, context, field
 ) -> None:
     references = [{"source": "a", "target": "a", "version": "primary"}]
@@ -145,7 +145,7 @@ def test_compose_up_adds_no_secret_to_a_service_whose_spec_contains_commands(
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/ownership.py::explain_commands")
-def test_health_command_would_get_a_new_secret_if_compose_up_did_not_check_for_commands(
+def test_compose_up_exposes_a_secret_to_a_health_command_if_its_safety_check_is_disabled(
     run, manager, context, monkeypatch
 ) -> None:
     stub_service(manager, {}, health={"command": ["/bin/copy"]})

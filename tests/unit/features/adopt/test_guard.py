@@ -1,4 +1,6 @@
-"""Tests that the cost of `add_guards` grows linearly with the size of a Compose file."""
+"""`add_guards` edits a Compose file so that it cannot start without its override file. The cost of
+that edit must grow linearly with the number of services.
+"""
 
 import cProfile
 import pstats
@@ -10,7 +12,7 @@ from strongroom.cluster.features.adopt.moves import Move
 
 
 @pytest.mark.parametrize("service", ["{image: app}", "{volumes: [./a:/a]}", "{<<: *shared}"])
-def test_add_guards_cost_grows_linearly_with_the_number_of_services(service):
+def test_cost_of_editing_a_compose_file_grows_linearly_with_its_number_of_services(service):
     def count_calls(size):
         names = [f"s{number}" for number in range(size)]
         text = "x-shared: &shared {volumes: [./b:/b]}\nservices:\n  unmoved: {<<: *shared}\n"

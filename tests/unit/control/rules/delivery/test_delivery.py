@@ -130,7 +130,7 @@ CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_delivery_rule_gives_keeps_or_removes_files_as_listed_for_each_code_path(case: str):
+def test_each_delivery_rule_has_its_specified_outcome_in_every_code_path(case: str):
     records, agent, expected = CASES[case]
     assert get_outcomes(records(), agent) == expected
 
@@ -142,18 +142,20 @@ def test_signing_policy_of_a_secret_does_not_apply_to_a_config_with_the_same_nam
 
 
 @pytest.mark.parametrize(("present", "fate"), [(None, "L"), ({"w1"}, "L"), (set(), "G")])
-def test_signing_policy_of_detached_secret_applies_while_node_may_have_it(present, fate) -> None:
+def test_signing_policy_of_a_detached_secret_applies_while_the_node_may_still_have_a_copy(
+    present, fate
+):
     assert (
         get_outcomes(build_view(ON_DB, WITHOUT_DB, RECEIPT), AgentFacts(False, present=present))
         == 5 * fate
     )
 
 
-def test_agent_that_checks_images_is_always_assumed_to_hold_its_files() -> None:
+def test_agent_that_checks_images_is_assumed_to_have_files_even_if_it_reports_none() -> None:
     assert AgentFacts(True, present=set()).may_hold("w1")
 
 
-def test_signing_policy_of_a_service_with_a_damaged_record_is_found_by_its_last_known_name():
+def test_signing_policy_still_applies_if_the_service_record_is_damaged():
     sent = {"w1": ServiceAssignment("w1", "web", 1, 1, 1, ())}
     assert get_outcomes(build_view(ON_WEB, damaged=WEB), AgentFacts(False, sent=sent)) == "LLLLL"
 
@@ -161,7 +163,7 @@ def test_signing_policy_of_a_service_with_a_damaged_record_is_found_by_its_last_
 @pytest.mark.parametrize(
     ("policies", "agent"), [((ON_WEB,), CANNOT_CHECK), ((), AgentFacts(False, {"web"}))]
 )
-def test_refusal_advises_using_a_volume_only_when_a_secret_is_requested_directly(policies, agent):
+def test_signing_policy_error_suggests_a_volume_only_for_a_direct_secret_request(policies, agent):
     reasons = {
         path: find_refusals(build_view(*policies), path, "n1", agent)["w1"].reason for path in Path
     }
@@ -169,7 +171,7 @@ def test_refusal_advises_using_a_volume_only_when_a_secret_is_requested_directly
     assert set(reasons.values()) == {delivery.NO_IMAGE_CHECK}
 
 
-def test_node_without_a_record_loses_its_files_but_is_still_reported() -> None:
+def test_unknown_node_is_denied_its_files_but_still_appears_in_reports() -> None:
     records = View(str.encode)
     records.put(Stored(TASK, 1, 1))
     assert get_outcomes(records) == "LLLLG"
@@ -178,7 +180,7 @@ def test_node_without_a_record_loses_its_files_but_is_still_reported() -> None:
     assert find_refusals(records, Path.SESSION, "n1", tasks=[other]).keys() == {"w2"}
 
 
-def test_delivery_rules_consider_an_ended_task_only_if_the_caller_passes_it() -> None:
+def test_delivery_rules_skip_ended_tasks_by_default() -> None:
     ended = replace(TASK, state=TaskState.SHUTDOWN)
     records = build_view(EVICTED, ended)
     assert delivery.running_tasks(records, "n1") == []
@@ -212,7 +214,7 @@ def test_node_is_denied_all_files_only_if_evicted_or_not_yet_readmitted_after_a_
         (ON_OTHER, False, False, True),
     ],
 )
-def test_delivery_rules_decide_task_removal_and_node_selection(
+def test_delivery_rules_decide_whether_a_node_may_keep_or_receive_a_task(
     changed, checks_images, is_taken, is_chosen
 ):
     records, pool = build_view(changed), NodePool()
@@ -232,13 +234,13 @@ def test_placement_keeps_the_task_of_a_node_not_yet_readmitted_after_a_restore()
     assert delivery.explain_unplaceable(Needs(), WAITING) == ""
 
 
-def test_node_restriction_of_an_old_specs_secret_applies_only_to_tasks_not_yet_updated() -> None:
+def test_node_restriction_of_a_detached_secret_applies_only_to_tasks_that_still_have_it() -> None:
     records = build_view(CONFINED, WITHOUT_DB, HOLDS_DB)
     assert delivery.needs_of(records, WITHOUT_DB, TASK).confined == [CONFINED]
     assert delivery.needs_of(records, WITHOUT_DB).confined == []
 
 
-def test_damaged_record_freezes_the_files_only_of_services_that_need_it() -> None:
+def test_damaged_secret_stops_file_updates_only_for_services_that_use_it() -> None:
     assert delivery.is_service_frozen(build_view(damaged=DB), "w1")
     assert not delivery.is_service_frozen(build_view(damaged=build_secret_record("other", 1)), "w1")
     assert not delivery.is_service_frozen(build_view(), "w1")

@@ -80,7 +80,7 @@ async def test_version_on_a_node_without_a_delivery_receipt_proves_that_the_stor
 
 
 @pytest.mark.parametrize("was_off", [False, True])
-async def test_delivery_receipt_that_expired_while_its_node_was_offline_is_not_a_lost_write(
+async def test_expired_delivery_record_of_an_offline_node_is_not_mistaken_for_data_loss(
     node, was_off
 ):
     await node.record_heartbeat()
@@ -95,7 +95,7 @@ async def test_delivery_receipt_that_expired_while_its_node_was_offline_is_not_a
     assert node.find_loss_by_files(node.key) is None
 
 
-async def test_version_dropped_from_secrets_history_is_not_a_lost_write(node):
+async def test_version_pruned_from_the_history_of_a_secret_is_not_mistaken_for_data_loss(node):
     await node.lab.remove_service("red")
     secret = node.lab.view.secret_by_name("db").record
     newer = (
@@ -111,7 +111,7 @@ async def test_version_dropped_from_secrets_history_is_not_a_lost_write(node):
     assert node.find_loss_by_files(node.key) is None
 
 
-async def test_files_from_before_a_node_rejoined_do_not_prove_lost_writes(node):
+async def test_files_that_a_node_had_before_rejoining_are_not_mistaken_for_data_loss(node):
     node.lab.clock.advance(1)
     node.id = await node.lab.join("again")
     assert node.find_loss_by_files(node.key) is None
@@ -120,7 +120,7 @@ async def test_files_from_before_a_node_rejoined_do_not_prove_lost_writes(node):
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_reverted_store_counts_as_lost_writes_but_a_restore_or_migration_does_not(
+async def test_unknown_version_on_a_node_proves_data_loss_unless_a_restore_explains_it(
     node, is_migration
 ):
     await begin_incarnation(node.lab, is_restore=not is_migration, is_complete=is_migration)
@@ -135,7 +135,7 @@ async def test_reverted_store_counts_as_lost_writes_but_a_restore_or_migration_d
     assert node.find_loss_by_files(VersionKey(node.key.secret_id, next_one)) == "version"
 
 
-async def test_revision_from_a_later_restore_of_the_store_does_not_prove_lost_writes(node):
+async def test_node_that_saw_a_later_restore_is_not_taken_as_proof_of_data_loss(node):
     node.seen = RevisionPair(node.seen.counter + 1, "d" * 26, 1)
     assert node.find_loss_by_files(UNKNOWN) is None
 

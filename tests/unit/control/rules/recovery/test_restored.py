@@ -88,7 +88,7 @@ async def test_rehearsing_a_restore_changes_no_password_in_the_external_system(l
 
 
 @pytest.mark.control("T-135", without="cluster/control/rules/recovery/restored.py::is_paused")
-async def test_rehearsing_a_restore_revokes_passwords_if_rotations_are_not_paused(
+async def test_restore_rehearsal_would_revoke_live_passwords_if_rotations_were_not_paused(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rotating, accepted = await run_restore_drill(lab)
@@ -121,7 +121,7 @@ async def test_revocation_and_scheduled_rotation_wait_for_nodes_after_restore_or
     assert b"first" not in rotating.party.accepted
 
 
-async def test_status_says_that_an_overdue_rotation_waits_for_the_restore(lab: ControlLab) -> None:
+async def test_status_explains_that_an_overdue_rotation_is_paused_after_a_restore(lab: ControlLab):
     rotating = RotationLab(lab)
     await rotating.initialise()
     await begin_incarnation(lab, is_restore=True)

@@ -73,13 +73,13 @@ async def test_reusing_a_suspended_operators_name_does_not_revive_their_certific
         authenticate(lab)
 
 
-async def test_operator_suspended_in_a_backup_cannot_be_admitted_after_restore(lab):
+async def test_operator_who_was_suspended_at_backup_time_must_be_added_again_after_a_restore(lab):
     await commit_in_batches(lab.store, removals(lab.view))
     with pytest.raises(Conflict, match="operator add"):
         await decide(lab, admits=True)
 
 
-async def test_operator_who_had_not_enrolled_needs_a_new_token(lab):
+async def test_unenrolled_operator_needs_a_new_token_after_a_quorum_recovery(lab):
     await add_admin(lab, "erin")
     await suspend(lab)
     commands = {right["id"]: right["command"] for right in waiting_rights.list_all(lab.view)}

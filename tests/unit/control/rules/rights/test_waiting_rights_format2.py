@@ -1,5 +1,5 @@
-"""Team memberships and keys that a restore has suspended can be approved or discarded, in both
-store format 2 and 3.
+"""Restoring a backup suspends team memberships and keys until an admin approves or discards them.
+The tests cover versions 2 and 3 of the store format.
 """
 
 import dataclasses
@@ -110,7 +110,7 @@ async def test_access_right_suspended_by_a_restore_has_no_effect_unless_it_is_ap
     assert list(lab.view.names) == []
 
 
-async def test_removing_a_member_group_or_key_discards_its_suspended_right(lab):
+async def test_removed_member_group_or_key_no_longer_awaits_approval_after_a_restore(lab):
     await lab.operators.remove(lab.context(), "bob")
     await lab.operators.add(lab.context(), OperatorDraft(name="bob", role="member"))
     assert list_waiting_rights(lab) == ALL[1:]
@@ -140,7 +140,7 @@ async def test_secret_access_report_lists_suspended_members_as_awaiting_approval
     }
 
 
-async def test_suspended_keys_keep_their_names_and_count_toward_the_limit(lab):
+async def test_keys_suspended_by_a_restore_keep_their_names_and_count_toward_the_key_limit(lab):
     assert choose_unlock_key_name(lab.view, "bob") == "restored-1"
     for number in range(MOST_RECOVERY_KEYS - 1):
         await lab.write(replace(SAFE, id=str(number)))
@@ -152,7 +152,7 @@ async def test_suspended_keys_keep_their_names_and_count_toward_the_limit(lab):
 
 
 @only_parked
-async def test_suspended_right_overwritten_by_an_older_release_is_not_listed(lab):
+async def test_list_of_suspended_rights_omits_those_that_an_older_release_overwrote(lab):
     """An older release edits teams and keys without updating the list of suspended rights, so that
     list can have stale entries.
     """

@@ -43,5 +43,5 @@ async def test_crashed_service_is_named_only_to_those_who_see_it(lab, principal,
 
 
 @pytest.mark.threat("T-150")
-async def test_rollout_omits_another_teams_crash_if_the_secret_has_the_owner_decides_option(lab):
+async def test_rollout_does_not_warn_of_another_teams_crash_if_the_secret_owner_overrides_them(lab):
     assert await list_doubts(lab, ADMIN, owner_decides=True) == []

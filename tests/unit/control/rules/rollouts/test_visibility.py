@@ -125,5 +125,5 @@ OVERRULE = describe_overruling("db")
         (f"trial on n1: a; {CANARY} on {CANARY}: b", f"trial on n1: {HIDDEN}"),
     ],
 )
-def test_redacting_a_rollouts_failure_reason_keeps_the_part_that_the_manager_wrote(stored, shown):
+def test_hiding_agent_errors_in_a_rollout_failure_message_keeps_the_rest_of_the_text(stored, shown):
     assert visibility.hide_errors_in(stored, {"pay"}, "n1|n2") == shown

@@ -37,7 +37,7 @@ async def test_rollout_reports_waiting_for_a_replica_without_a_node(lab: Control
     assert "waiting" not in inspect_rollout(lab, rollout)
 
 
-async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -> None:
+async def test_rollout_reports_waiting_only_for_down_nodes_that_are_not_yet_updated(fleet: Fleet):
     await fleet.set_up(UpdateDraft())
     rollout = await fleet.rotate()
     first, second, third = fleet.nodes
@@ -71,7 +71,7 @@ async def test_staged_rollout_reports_when_it_waits_for_its_monitoring_period_or
 
 
 async def test_rollout_progress_distinguishes_rollback_from_rotation(fleet: Fleet) -> None:
-    """This holds whether or not the rotation that is rolled back had finished."""
+    """A rollback must be shown as one, whether or not the rotation that it undoes had finished."""
     await fleet.set_up()
     for finishes in (False, True):
         rotation = await fleet.rotate()

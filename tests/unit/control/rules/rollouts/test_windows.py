@@ -148,7 +148,7 @@ class RandomRollout:
         draw.choice(rare if draw.random() < 0.06 else [*events, lambda: None])()
 
 
-def test_incremental_rollout_step_equals_a_step_over_all_targets(seed):
+def test_advancing_a_rollout_incrementally_gives_the_same_result_as_a_full_evaluation(seed):
     ways = Counter()
     for run in range(RUNS):
         world, window = RandomRollout(random.Random(seed + run)), None

@@ -16,8 +16,12 @@ OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
     ("hook", "remaining"),
     [("present", {("former", "b")}), ("former", {("present", "a"), ("former", "b")})],
 )
-def test_reusing_a_password_cancels_its_pending_revocation_except_by_a_former_hook(hook, remaining):
-    """The secret's current hook revokes the password later, with the version that reuses it."""
+def test_reusing_a_password_cancels_its_revocation_only_for_the_current_rotation_hook(
+    hook, remaining
+):
+    """If a new version reuses an old password, the current rotation hook will revoke it along with
+    that version. A former hook will not, so its revocation must stay pending.
+    """
     schedule = RotationSchedule(0.0, "password", hook="present")
     before = msgspec.structs.replace(
         build_secret_record("db", 1, 2), schedule=schedule, revocations=OWED

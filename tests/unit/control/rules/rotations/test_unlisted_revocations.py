@@ -1,4 +1,6 @@
-"""Store format 2 does not record pending revocations, so they are derived after an upgrade."""
+"""Version 2 of the store format does not record which passwords await revocation, so managers work
+that out once the store is upgraded.
+"""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -17,7 +19,9 @@ from tests.unit.control.rotation_lab import RotationLab
 
 @pytest.fixture
 async def old(tmp_path: Path, seed: int) -> AsyncIterator[RotationLab]:
-    """A store of format 2, in which service `legacy` pins version 1."""
+    """A cluster on store format version 2, whose service `legacy` is pinned to version 1 of the
+    secret `db`.
+    """
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -48,7 +52,7 @@ async def unpin(old: RotationLab) -> None:
 
 
 @pytest.mark.parametrize("rotations", [1, 2])
-async def test_pinned_password_is_revoked_when_unpinned_after_a_cluster_upgrade(
+async def test_old_password_is_revoked_if_its_service_stops_using_it_after_a_cluster_upgrade(
     old: RotationLab, rotations: int
 ) -> None:
     for _ in range(rotations):
@@ -65,7 +69,9 @@ async def test_pinned_password_is_revoked_when_unpinned_after_a_cluster_upgrade(
     assert old.rotation.error == ""
 
 
-async def test_password_unpinned_before_a_cluster_upgrade_is_revoked_after_it(old: RotationLab):
+async def test_cluster_upgrade_revokes_an_old_password_that_no_service_uses_any_more(
+    old: RotationLab,
+):
     await rotate(old)
     await unpin(old)
     assert b"first" in old.party.accepted
@@ -83,7 +89,7 @@ async def test_manually_replaced_password_is_revoked_by_the_next_hook_rotation(o
     assert old.party.accepted == {old.value()}
 
 
-async def test_abandoned_revocation_is_not_listed_again(old: RotationLab) -> None:
+async def test_revocation_that_an_admin_abandoned_does_not_become_pending_again(old: RotationLab):
     await rotate(old)
     await upgrade(old)
     await old.scheduled.abandon_revocation(old.control.context(), "db", 1)

@@ -43,7 +43,7 @@ def test_generated_values_are_distinct(seed: int, kind: str) -> None:
     assert len({recipe(kind).make(entropy).reveal() for _ in range(100)}) == 100
 
 
-def test_hex_has_half_as_many_bytes_as_digits(seed: int) -> None:
+def test_length_of_a_generated_hex_value_counts_digits_not_bytes(seed: int) -> None:
     value = recipe("hex", 34).make(SeededEntropy(seed)).reveal().decode()
     assert len(value) == 34
     assert len(bytes.fromhex(value)) == 17
@@ -111,7 +111,9 @@ class BlockingRecipe(Recipe):
 
 @pytest.mark.threat("T-71")
 async def test_generator_pool_limits_concurrency_in_total_and_per_caller(seed: int) -> None:
-    """A caller who requests ten values and cancels one neither blocks others nor adds threads."""
+    """A caller who requests many generated values must not block other callers, nor gain an extra
+    thread by cancelling a request.
+    """
     maker, begun, may_end = GeneratorPool(SeededEntropy(seed)), Counter[str](), threading.Event()
     tasks = []
     for caller in ("red",) * 10 + ("blue", "green"):
@@ -152,7 +154,7 @@ def test_generator_uses_every_character_of_its_alphabet(letter: str, size: int, 
 
 
 @pytest.mark.parametrize("text", ["{b:16}", "{a:20}", "{h:24}", "pw-{b:16}{b:1}", "{a: 1} {b:16}"])
-def test_format_with_96_random_bits_in_one_part_is_accepted(text: str) -> None:
+def test_custom_value_format_is_accepted_if_one_part_has_96_random_bits(text: str) -> None:
     assert recipe(text).generator.value == text
 
 

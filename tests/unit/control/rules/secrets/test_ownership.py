@@ -65,7 +65,9 @@ class SharedSecret:
         return tuple(number or secret.primary.number for number in held)
 
     async def run(self, rounds=5):
-        """Run placement, and report each service's assigned version and health, `rounds` times."""
+        """Repeat `rounds` times: advance the rollout, then report each service's secret version and
+        health as an agent would.
+        """
         for _ in range(rounds):
             await self.lab.run_rounds(self.duty)
             for name, number in zip(NAMES, self.get_versions(), strict=True):
@@ -110,7 +112,7 @@ async def test_owner_sees_that_another_teams_service_rolled_back_the_rotation(sh
     assert shared.inspect_rollout()["state"] == "finished"
 
 
-async def test_advice_to_set_the_owner_decides_option_is_hidden_from_non_owners(shared):
+async def test_only_the_secret_owner_is_told_how_to_override_another_teams_rollback(shared):
     await shared.set_up()
     await shared.rotate()
     grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
@@ -119,7 +121,7 @@ async def test_advice_to_set_the_owner_decides_option_is_hidden_from_non_owners(
     assert shown["reason"] == "trial on n1: unhealthy"
 
 
-async def test_owner_decides_option_lets_a_rollout_paused_by_another_team_finish(shared):
+async def test_secret_owner_can_force_a_rollout_that_another_teams_failure_paused(shared):
     await shared.set_up(UpdateDraft())
     await shared.rotate()
     assert shared.inspect_rollout()["state"] == "paused"
@@ -134,7 +136,7 @@ async def test_owner_decides_option_lets_a_rollout_paused_by_another_team_finish
 @pytest.mark.threat("T-150")
 @pytest.mark.parametrize("protect", [let_owner_decide, expose])
 @pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
-async def test_other_team_cannot_stop_rotation_if_secret_is_leaked_or_has_owner_decides_option(
+async def test_another_team_cannot_stop_a_rotation_if_the_secret_leaked_or_its_owner_forces_it(
     shared, protect, blue
 ):
     slow = UpdateDraft(on_failure=FailureAction.ROLLBACK, parallelism=1, delay_s=3600)
@@ -159,7 +161,7 @@ async def test_without_the_ownership_check_another_team_rolls_back_the_rotation(
     assert shared.inspect_rollout()["version"] == 3
 
 
-async def test_owner_decides_option_can_be_turned_off(shared):
+async def test_another_team_can_undo_rotations_again_once_the_owner_override_is_turned_off(shared):
     await shared.set_up()
     await let_owner_decide(shared.lab)
     await let_owner_decide(shared.lab, decides=False)
@@ -179,7 +181,9 @@ async def test_other_teams_delivery_error_is_reported_but_causes_no_rollback(sha
     assert shown["reason"] == "another team's service on n1: its agent reports an error"
 
 
-async def test_owners_services_are_updated_first_and_can_still_cause_a_rollback(shared):
+async def test_failing_service_of_the_secret_owner_causes_a_rollback_despite_the_owner_override(
+    shared,
+):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
     await let_owner_decide(shared.lab)
     shared.failing = {"pay"}
@@ -195,7 +199,7 @@ async def test_owners_services_are_updated_first_and_can_still_cause_a_rollback(
     ("labels", "is_foreign"),
     [(BLUE, False), (RED, True), ({}, False), ({**RED, "env": "all"}, True), ({"ci": "x"}, True)],
 )
-async def test_extra_label_does_not_make_another_teams_service_belong_to_the_secrets_owner(
+async def test_service_of_another_team_cannot_pose_as_the_secret_owner_by_adding_a_label(
     lab, labels, is_foreign
 ):
     await add_teams(lab)
@@ -268,7 +272,7 @@ async def hooked(lab):
 
 
 @pytest.mark.parametrize(("is_exposed", "primary"), [(False, 1), (True, 2)])
-async def test_unconfirmed_rotation_does_not_roll_back_to_a_compromised_version(
+async def test_failed_confirm_hook_does_not_cause_a_rollback_to_a_compromised_version(
     hooked, is_exposed, primary
 ):
     if is_exposed:
@@ -288,7 +292,7 @@ async def test_unconfirmed_rotation_does_not_roll_back_to_a_compromised_version(
 
 
 @pytest.mark.parametrize("protect", [None, let_owner_decide, expose])
-async def test_version_pinned_by_another_team_is_revoked_only_if_leaked_or_the_owner_overrides(
+async def test_old_password_used_by_another_team_is_revoked_only_if_leaked_or_its_owner_insists(
     hooked, protect
 ):
     lab = hooked.control

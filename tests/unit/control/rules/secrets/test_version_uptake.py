@@ -30,8 +30,8 @@ UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handl
 
 
 async def report(rotating, notice, after_s=0.0):
-    """Run the background jobs while the agent gives `notice` as the reason why its program does not
-    use a rotated version yet.
+    """Run the background jobs while simulating the agent's reports. `notice` is its explanation of
+    why the program does not use the new password yet.
     """
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
@@ -75,7 +75,7 @@ async def test_old_password_is_valid_until_the_program_uses_the_new_one(rotating
 @pytest.mark.parametrize(
     ("notice", "canary"), [(RESTARTING, 0), (UNPROVEN, 0), (SIGNAL_WAITS, 0), (COMMAND_RUNS, 1)]
 )
-async def test_revocation_waits_for_the_program_only_until_the_services_timeout(
+async def test_old_password_is_revoked_after_a_timeout_if_the_program_has_not_switched(
     rotating, notice, canary
 ):
     await update_service(rotating, update=UpdateDraft(canary=canary, patience_s=90))
@@ -87,7 +87,7 @@ async def test_revocation_waits_for_the_program_only_until_the_services_timeout(
 
 
 @pytest.mark.threat("T-198")
-async def test_revocation_stops_waiting_for_an_unconfirmed_restart_even_with_a_health_check(
+async def test_old_password_is_revoked_after_30_seconds_if_a_program_restart_stays_unconfirmed(
     rotating,
 ):
     await update_service(rotating, health=HealthDraft(process=True))
@@ -100,7 +100,9 @@ async def test_revocation_stops_waiting_for_an_unconfirmed_restart_even_with_a_h
 
 
 @pytest.mark.threat("T-198")
-async def test_crash_not_yet_recorded_in_the_rollout_still_delays_revocation(rotating):
+async def test_program_crash_delays_password_revocation_even_before_the_rollout_records_it(
+    rotating,
+):
     await update_service(rotating, health=HealthDraft(process=True))
     await report(rotating, "")
     await rotate(rotating, UNPROVEN)
@@ -111,7 +113,9 @@ async def test_crash_not_yet_recorded_in_the_rollout_still_delays_revocation(rot
 
 
 @pytest.mark.parametrize("patience_s", [5, 300])
-async def test_rotations_timeout_overrides_that_of_the_service(rotating, patience_s):
+async def test_timeout_given_for_a_rotation_overrides_the_update_timeout_of_the_service(
+    rotating, patience_s
+):
     lab, change = rotating.control, PolicyChange(patience_s=patience_s)
     started = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"next"), policy=change)
     await report(rotating, RESTARTING)
@@ -158,7 +162,7 @@ async def test_crashed_program_does_not_block_the_next_rotation(rotating, canary
     assert is_revoked(rotating)
 
 
-async def test_rollback_after_a_failed_program_revokes_the_new_password(rotating):
+async def test_rollback_after_a_failed_program_restart_revokes_the_new_password(rotating):
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
     back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
@@ -177,7 +181,7 @@ async def test_crash_still_delays_revocation_after_the_node_loses_its_files(rota
     assert b"first" in rotating.party.accepted
 
 
-async def test_unconfirmed_password_is_rolled_back_although_the_program_crashed(rotating):
+async def test_failed_confirm_hook_rolls_the_rotation_back_even_if_the_program_crashed(rotating):
     rotating.party.refuses.add(HookAction.CONFIRM)
     await rotating.start()
     for _ in range(rotation.ATTEMPTS):
@@ -187,7 +191,9 @@ async def test_unconfirmed_password_is_rolled_back_although_the_program_crashed(
 
 
 @pytest.mark.parametrize(("action", "primary"), [("continue", 2), ("rollback", 1)])
-async def test_on_failure_option_decides_the_outcome_of_a_failed_restart(rotating, action, primary):
+async def test_on_failure_option_decides_whether_a_failed_program_restart_undoes_a_rotation(
+    rotating, action, primary
+):
     await rotate(rotating, RESTART_FAILED, on_failure=action)
     assert rotating.secret.primary.number == primary
     assert is_revoked(rotating) is True
@@ -216,7 +222,7 @@ async def test_old_password_is_eventually_revoked_even_if_the_program_never_runs
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("notice", [RESTARTING, RESTART_FAILED])
 @pytest.mark.parametrize("reason", ["urgent", "exposed", "owner decides"])
-async def test_revocation_waits_for_no_restart_if_urgent_leaked_or_forced_by_the_secrets_owner(
+async def test_urgent_or_forced_revocation_does_not_wait_for_the_program_to_restart(
     rotating, notice, reason
 ):
     if reason == "exposed":
@@ -230,7 +236,9 @@ async def test_revocation_waits_for_no_restart_if_urgent_leaked_or_forced_by_the
 
 
 @pytest.mark.control("T-198", without="cluster/control/rules/secrets/version_uptake.py::is_routine")
-async def test_without_the_urgency_check_a_failed_restart_delays_revocation(rotating, monkeypatch):
+async def test_failed_restart_delays_an_urgent_revocation_if_the_urgency_check_is_disabled(
+    rotating, monkeypatch
+):
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert is_revoked(rotating)
     monkeypatch.setattr(

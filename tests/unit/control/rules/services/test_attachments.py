@@ -37,7 +37,7 @@ async def test_secrets_audit_lists_every_attach_and_detach(lab):
     ]
 
 
-async def test_audit_names_attached_templates_but_omits_command_text(lab):
+async def test_audit_entry_of_a_service_lists_its_templates_but_not_the_text_of_its_commands(lab):
     await lab.create_secret("db")
     await lab.configs.create(
         lab.context(), "url", {}, SecretBytes(b'{{ secret "db" }}'), is_template=True
@@ -52,7 +52,7 @@ async def test_audit_names_attached_templates_but_omits_command_text(lab):
 
 
 @pytest.mark.parametrize("by_hand", [True, False])
-async def test_secrets_audit_lists_a_detach_caused_by_a_rollouts_rollback(fleet, by_hand):
+async def test_audit_log_shows_that_a_rollback_detached_a_secret_from_a_service(fleet, by_hand):
     lab = fleet.lab
     await fleet.set_up()
     await lab.create_secret("next")
