@@ -194,7 +194,7 @@ class CrashableCluster:
                 await running
 
     async def issue(self, name: str) -> None:
-        """Request the first secret of each of the node's services, and record the deliveries."""
+        """As the node `name`, request one secret per service, and record it in `self.delivered`."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id).public_keys()
         recipient = Recipient.choose(keys, node_id, ISSUE)

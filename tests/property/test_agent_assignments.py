@@ -51,7 +51,7 @@ def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, Serv
 
 
 @given(st.lists(sets, min_size=1, max_size=5), st.booleans())
-def test_agents_mount_plan_mounts_exactly_the_services_that_it_did_not_refuse(
+def test_applying_a_mount_plan_updates_accepted_services_and_leaves_refused_ones_unchanged(
     history: list[list[ServiceAssignment]], share_uid: bool
 ) -> None:
     node: dict[str, ServiceAssignment] = {}
@@ -75,7 +75,7 @@ def test_agents_mount_plan_mounts_exactly_the_services_that_it_did_not_refuse(
 
 
 @given(services)
-def test_agent_does_not_treat_a_new_service_spec_with_the_same_files_as_a_change(
+def test_agent_treats_a_service_as_unchanged_if_only_its_spec_number_differs(
     service: ServiceAssignment,
 ):
     clean = msgspec.structs.replace(service, name="red", uid=1000, files=())

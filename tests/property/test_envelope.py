@@ -48,7 +48,7 @@ def test_encrypted_record_decrypts_to_original_plaintext(
 
 
 @given(SEEDS, PLAINTEXTS, st.data())
-def test_any_change_to_sealed_record_is_detected(
+def test_any_tampering_with_an_encrypted_record_makes_decryption_fail(
     seed: int, plaintext: bytes, data: st.DataObject
 ) -> None:
     keyring, engine_key, sealed = seal(seed, "secret", "one", 1, plaintext)

@@ -33,12 +33,16 @@ def assert_same_or_refused(original, changed):
 
 
 @given(st.sampled_from([BUNDLE, *SSH_DOCUMENTS]), st.data())
-def test_tampered_image_signature_is_refused_unless_its_meaning_is_unchanged(document, data):
+def test_tampering_with_an_image_signature_cannot_change_the_signer_or_the_approved_images(
+    document, data
+):
     assert_same_or_refused(document, splice(data, document))
 
 
 @given(st.sampled_from(SSH_DOCUMENTS), st.data())
-def test_tampered_ssh_signature_is_refused_unless_its_meaning_is_unchanged(document, data):
+def test_tampering_with_ssh_signature_bytes_cannot_change_the_signer_or_the_approved_images(
+    document, data
+):
     armoured = document.split(b"-----")[2]
     changed = base64.b64encode(splice(data, base64.b64decode(armoured)))
     assert_same_or_refused(document, document.replace(armoured, b"\n%b\n" % changed))

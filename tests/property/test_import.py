@@ -47,15 +47,15 @@ def test_kubernetes_secret_bytes_are_imported_unchanged(values: dict[str, bytes]
 
 
 @given(st.dictionaries(TEXTS, TEXTS, max_size=5), st.booleans())
-def test_vault_text_is_imported_unchanged(values: dict[str, str], ascii_only: bool) -> None:
+def test_string_values_in_vault_json_are_imported_unchanged(
+    values: dict[str, str], ascii_only: bool
+):
     text = json.dumps({"data": {"data": values, "metadata": {}}}, ensure_ascii=ascii_only)
     assert parse_values(text, "vault") == {key: value.encode() for key, value in values.items()}
 
 
 @given(st.text(string.printable, max_size=80) | VARIABLES, st.sampled_from(["", "app-"]))
-def test_converting_an_imported_key_to_a_secret_name_is_idempotent_and_gives_a_valid_name(
-    key: str, prefix: str
-):
+def test_secret_name_derived_from_an_imported_variable_name_is_valid(key: str, prefix: str):
     try:
         name = secret_name(key, prefix)
     except InvalidName:

@@ -67,7 +67,9 @@ def test_repr_and_str_of_a_join_token_hide_its_secret(token: JoinToken) -> None:
 
 
 @given(token=tokens, other=tokens)
-def test_token_digest_matches_only_the_same_secret(token: JoinToken, other: JoinToken) -> None:
+def test_join_token_matches_a_digest_only_if_it_is_the_hash_of_the_tokens_secret(
+    token: JoinToken, other: JoinToken
+):
     assert token.matches(token.secret_digest())
     assert other.matches(token.secret_digest()) == (other.secret == token.secret)
     assert not token.matches(token.secret.reveal())

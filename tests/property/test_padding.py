@@ -29,7 +29,7 @@ def test_unpad_accepts_only_output_of_pad(candidate: bytes) -> None:
 
 
 @given(SIZES)
-def test_padding_adds_at_most_12_percent_above_minimum_size(size: int) -> None:
+def test_padding_adds_at_most_12_percent_except_to_very_short_plaintexts(size: int) -> None:
     padded = aead.padded_size(size)
     assert padded > size
     assert padded <= max(aead.MINIMUM_SIZE, (size + 1) * 1.12)
@@ -42,7 +42,7 @@ def test_padded_size_never_decreases_as_content_grows(first: int, second: int) -
 
 
 @given(SIZES)
-def test_padded_size_has_few_significant_bits(size: int) -> None:
+def test_padded_size_reveals_only_the_leading_bits_of_the_plaintext_length(size: int) -> None:
     """Padmé padding reveals only O(log log n) bits of a length n."""
     padded = aead.padded_size(size)
     significant = padded >> ((padded & -padded).bit_length() - 1)

@@ -62,7 +62,7 @@ def get_names(page: Page) -> list[str]:
 
 
 @given(SECRETS, READERS, FILTERS, st.sampled_from(["", "a", "A", "a."]), st.integers(1, 8))
-def test_pages_put_together_are_the_whole_list(
+def test_concatenated_pages_of_a_secret_list_equal_the_unpaginated_list(
     secrets: dict[str, dict[str, str]],
     reader: Principal,
     filters: list[str],

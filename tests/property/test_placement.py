@@ -185,7 +185,7 @@ def test_task_placement_converges_within_two_runs(world: ClusterState) -> None:
 
 @given(worlds())
 def test_task_on_eligible_node_is_not_removed(world: ClusterState) -> None:
-    """Such a task is removed only if it is surplus, its node is down, or its uid conflicts."""
+    """The exceptions are surplus replicas, tasks on down nodes, and tasks whose uids conflict."""
     removed = {task.id for task in world.place().remove}
     services = {service.id: service for service in world.services}
     for task in world.tasks:

@@ -66,7 +66,7 @@ def _allows(principal: Principal, action: Action, resource: Resource) -> bool:
 
 
 @given(LABELS, RESOURCES)
-def test_deployer_can_change_others_objects_only_if_they_have_all_the_deployers_labels(
+def test_deployer_cannot_change_an_object_outside_their_label_scope_unless_they_own_it(
     labels: dict[str, str], resource: Resource
 ) -> None:
     identity = SpiffeId("lab.example", Kind.OPERATOR, "one")
@@ -77,7 +77,7 @@ def test_deployer_can_change_others_objects_only_if_they_have_all_the_deployers_
 
 
 @given(PRINCIPALS, RESOURCES, LABELS)
-def test_more_labels_on_an_object_never_take_a_right_away(
+def test_adding_labels_to_an_object_never_reduces_anyones_permissions_on_it(
     principal: Principal, resource: Resource, more: dict[str, str]
 ) -> None:
     labelled = Resource(resource.kind, resource.name, {**more, **resource.labels}, resource.owner)

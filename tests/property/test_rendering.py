@@ -140,7 +140,7 @@ def test_postgresql_filters_split_value_into_user_and_password(value: str) -> No
 @pytest.mark.parametrize(
     "value", ["c4n4ry", "c4n4ry" * 5 + "!", "c4n4ry" * 5 + "ä", "c4n4ry\n" * 5]
 )
-def test_an_ordinary_password_is_not_split_into_user_and_password(value: str) -> None:
+def test_postgresql_template_filters_refuse_a_value_not_generated_for_a_postgresql_hook(value: str):
     with pytest.raises(
         MountRefused, match="not generated for a hook of type postgresql"
     ) as refused:
@@ -215,7 +215,9 @@ JSON = st.recursive(
 
 
 @given(field=JSON, other=JSON, is_ascii=st.booleans(), indent=st.sampled_from([None, 2]))
-def test_field_filter_agrees_with_json_parser(field, other, is_ascii, indent):
+def test_template_field_filter_extracts_the_same_value_as_a_json_parser(
+    field, other, is_ascii, indent
+):
     value = json.dumps({"b": {"a": other}, "a": field}, ensure_ascii=is_ascii, indent=indent)
     found = try_render('{{ secret "pw" | field "a" }}', value.encode())
     if field is None:

@@ -198,7 +198,7 @@ EVENTS: tuple[Event, ...] = (Fleet.report, Fleet.report, _fall_ill, _go_down, _c
 
 
 @given(fleets, st.lists(st.tuples(st.sampled_from(EVENTS), st.integers(0, 5)), max_size=60))
-def test_node_keeps_old_version_until_the_rollout_reaches_its_group(
+def test_node_keeps_the_old_secret_version_until_a_staged_rollout_reaches_that_node(
     fleet: Fleet, events: list[tuple[Event, int]]
 ) -> None:
     for event, number in events:

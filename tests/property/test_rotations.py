@@ -60,7 +60,10 @@ class CrashingManager:
                 return
 
     def check(self) -> None:
-        """Assert that the external system accepts the value, and at most one rotation runs."""
+        """Assert that the external system accepts the secret's current value.
+
+        Also assert that at most one rotation is in progress.
+        """
         assert self.rotating.value() in self.rotating.party.accepted
         unfinished = [
             s for s in self.rotating.control.view.rotations.values() if not s.record.finished_at
@@ -97,7 +100,7 @@ async def test_rotation_finishes_despite_manager_crash(
 
 
 @pytest.mark.parametrize("dies_before", range(2, 22, 3))
-async def test_rotation_rolls_back_if_the_hooks_confirm_step_fails_even_after_a_manager_crash(
+async def test_rotation_that_its_hook_cannot_confirm_is_rolled_back_despite_a_manager_crash(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.refuses.add(CONFIRM)

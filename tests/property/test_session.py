@@ -14,7 +14,10 @@ State = dict[str, tuple[dict[str, int], dict[str, float | None] | None]]
 
 
 def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
-    """Generate lists of up to `size` session events. Files have leases only if `leased` is set."""
+    """Return a strategy for lists of up to `size` events, such as a lost message or a restart.
+
+    If `leased` is false, the secret files in those events never expire.
+    """
     files = st.dictionaries(st.sampled_from(SECRETS), st.integers(1, 4), max_size=3)
     leases = st.sampled_from([None, {}, {"a": 30.0, "b": 90.0}, {"c": 600.0}])
     services = st.tuples(files, leases if leased else st.none())
@@ -41,7 +44,10 @@ def catch_up(peer: ScriptedPeer, first: ScriptedPeer) -> None:
 
 
 def build_manager(counter: int, unique: str, *services: ServiceAssignment) -> ScriptedPeer:
-    """Return a fake manager. `counter` and `unique` identify its store; a restore changes them."""
+    """Return a fake manager whose store has the identity (`counter`, `unique`).
+
+    Pass a different identity to simulate a store that was restored from a backup.
+    """
     peer = ScriptedPeer(*services)
     peer.revision = RevisionPair(counter, unique, 1)
     return peer
@@ -87,7 +93,7 @@ def play(driver: SessionDriver, script: list[Step]) -> None:
 
 
 @given(scripts(40))
-def test_agent_converges_and_never_applies_older_revision(script: list[Step]) -> None:
+def test_agent_catches_up_in_revision_order_despite_lost_or_reordered_messages(script: list[Step]):
     driver = SessionDriver(ScriptedPeer(), ScriptedPeer())
     driver.start()
     play(driver, script)
@@ -122,7 +128,9 @@ def test_leased_files_are_wiped_when_lease_expires(script: list[Step]) -> None:
 
 
 @given(scripts(30, leased=False))
-def test_agent_refuses_a_manager_whose_store_is_older_or_has_diverged(script: list[Step]) -> None:
+def test_agent_keeps_its_files_if_a_manager_serves_a_rolled_back_or_diverged_store(
+    script: list[Step],
+):
     driver = SessionDriver(build_manager(5, "first"))
     driver.start()
     play(driver, script)

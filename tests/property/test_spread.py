@@ -219,10 +219,12 @@ numbers = st.sets(st.integers(0, 8))
 
 
 @given(clusters(), some_prefs, loads, numbers, st.integers(0, 9))
-def test_node_ranking_matches_naive_model(
+def test_nodes_are_ranked_for_task_placement_in_the_same_order_as_by_a_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], load: list[int], where: set[int], many: int
 ) -> None:
-    """The ranking must handle existing tasks on nodes or in zones that get no new tasks."""
+    """Existing tasks count towards a zone's total, even if their nodes are not among the
+    candidates.
+    """
 
     def rank(candidate: NodeRecord) -> tuple[int, str]:
         return load[int(candidate.id[1:])], candidate.id
@@ -246,7 +248,7 @@ def test_node_ranking_matches_naive_model(
 
 
 @given(clusters(), some_prefs, loads, numbers, numbers, st.integers(0, 9))
-def test_spread_placement_matches_naive_model(
+def test_spreading_tasks_by_label_chooses_the_same_nodes_as_a_naive_model(
     nodes: list[NodeRecord],
     prefs: tuple[str, ...],
     load: list[int],
@@ -299,12 +301,12 @@ def test_spread_placement_matches_naive_model(
     st.lists(st.sampled_from("duw"), min_size=9, max_size=9),
     st.integers(0, 9),
 )
-def test_removal_of_surplus_tasks_matches_naive_model(
+def test_scaling_down_removes_the_same_tasks_as_a_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], kinds: list[str], replicas: int
 ) -> None:
-    """Tasks on down nodes are removed first, then unhealthy tasks.
+    """Tasks on down nodes are removed first, then unhealthy tasks, then healthy tasks.
 
-    Both kinds still count when the numbers of tasks per zone are compared.
+    Until it is removed, every task counts towards the balance between zones.
     """
     tasks = [build_task(n.id) for n in nodes]
     of = {n.id: kinds[int(n.id[1:])] for n in nodes}

@@ -26,7 +26,10 @@ IDS = ("secret/a", "secret/b", "secret/c")
 
 @dataclass(frozen=True)
 class PlannedWrite:
-    """A write by one manager, based on a new read if `fresh` is set, or else on its last read."""
+    """A write that one manager will attempt on one record.
+
+    If `fresh` is set, the manager rereads the record first. Otherwise its copy may be stale.
+    """
 
     manager: int
     what: str
@@ -81,7 +84,10 @@ class Runner:
             self.read[act.manager, act.record_id] = (stored, model[1])
 
     def decide(self, act: PlannedWrite) -> tuple[bool, Step | None, NameRecord | None]:
-        """Return whether the write should succeed, the step to commit, and the resulting record."""
+        """Predict the outcome of the write `act` from the model.
+
+        Return (whether it should succeed, the store operation to commit, the resulting record).
+        """
         self.number += 1
         record = NameRecord(id=act.record_id, owner=f"owner-{self.number}")
         model = self.model.get(act.record_id)

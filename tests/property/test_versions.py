@@ -176,7 +176,8 @@ TestVersions = Versions.TestCase
 TestVersions.settings = settings(max_examples=60, stateful_step_count=40)
 
 
-def test_version_undone_by_a_rollback_is_pruned_first_and_skipped_by_later_rollbacks() -> None:
+def test_rolled_back_secret_version_is_pruned_before_older_versions() -> None:
+    """A later rollback must not return to that version either, unless requested explicitly."""
     machine = Versions()
     good = rotated(machine.secret, 1, 1_001.0, "test", overlap_s=0.0)
     bad = rotated(good, 1, 1_002.0, "test", overlap_s=0.0)
@@ -192,7 +193,7 @@ def test_version_undone_by_a_rollback_is_pruned_first_and_skipped_by_later_rollb
     assert rollback_target(again).number == good.primary.number
 
 
-def test_rollback_works_after_oldest_destroyed_versions_are_dropped() -> None:
+def test_secret_can_be_rolled_back_after_its_version_history_was_truncated() -> None:
     """To stay small, a secret's record forgets its oldest destroyed versions."""
     machine = Versions()
     for _ in range(3 * MAX_DESTROYED_VERSIONS):

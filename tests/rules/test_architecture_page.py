@@ -29,7 +29,7 @@ def test_documented_layers_match_import_linter_contracts(root: Path) -> None:
     assert drawn == [layers["strongroom.cluster"], layers["strongroom.agent"]]
 
 
-def test_documented_features_match_source_tree(root: Path) -> None:
+def test_architecture_docs_list_every_feature_package_with_its_dependencies(root: Path) -> None:
     row = r"^\| `(\w+)` \| (?:cluster|agent|both) \|.*\|(.*)\|$"
     rows = dict(re.findall(row, (root / PAGE).read_text(), re.MULTILINE))
     assert set(rows) == list_features(root)
@@ -53,8 +53,11 @@ def test_files_and_tests_cited_in_the_trusted_computing_base_page_exist(root: Pa
     assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
 
 
-def test_trusted_computing_base_page_cites_a_relevant_test_for_each_source_file(root: Path) -> None:
-    """A cited test does not count for a file if it disables protections only in other files."""
+def test_trusted_computing_base_page_cites_a_test_for_each_source_file_that_it_lists(root: Path):
+    """Some tests disable a protection to show that it is needed.
+
+    Such a test may be cited as evidence only for the file that contains that protection.
+    """
     taken_away = defaultdict(set)
     for control in find_controls(root / "tests"):
         taken_away[control.test].add(control.without.path)

@@ -46,7 +46,7 @@ def test_class_handout_lists_the_five_design_ideas_in_order() -> None:
     assert [heading.lower() for heading in headings] == [idea.lower() for idea in Idea]
 
 
-def test_handout_lists_same_ten_commands_as_help(capsys, monkeypatch) -> None:
+def test_class_handout_lists_the_same_ten_commands_as_the_cli_help_text(capsys, monkeypatch):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     main(["--help"])
     listed = re.findall(r"(?m)^  (strongroom.*?)  +(.*)", capsys.readouterr().out.replace("`", ""))

@@ -108,7 +108,7 @@ sys.exit(code)
 async def test_agent_get_command_without_flags_imports_no_slow_modules(
     root: Path, tmp_path: Path, words: list[str]
 ) -> None:
-    """To prove that it can detect a slow import, the test also runs `get --newline` (argparse)."""
+    """As a positive control, the test also runs `get --newline`, which imports a slow module."""
     path = tmp_path / "s"
     access = Access(os.getuid(), os.getgid(), 0o600, None)
     server = LocalServer(path, access, lambda _request: SecretBytes(b"value"))

@@ -34,7 +34,7 @@ def test_every_threat_has_a_test_that_attacks_with_and_without_the_protection(
     assert having - set(threats) == set(), "controls of rows that do not exist"
 
 
-def test_each_threat_control_test_disables_a_protection_documented_for_its_threat(
+def test_protection_disabled_by_each_attack_test_is_listed_in_the_threat_model(
     root: Path, threats: dict[str, Row], marked: list[Control]
 ) -> None:
     stray = [
@@ -47,14 +47,16 @@ def test_each_threat_control_test_disables_a_protection_documented_for_its_threa
     assert stray == []
 
 
-def test_each_threat_control_test_has_at_least_two_assertions(marked: list[Control]) -> None:
+def test_each_attack_test_that_disables_a_protection_has_at_least_two_assertions(
+    marked: list[Control],
+):
     """One assertion must check an attack with its protection enabled, and one with it disabled."""
     assert [
         f"{control.test.path}::{control.test.symbol}" for control in marked if control.asserts < 2
     ] == []
 
 
-def test_pytest_control_marker_is_ignored_on_functions_that_are_not_tests() -> None:
+def test_scan_for_attack_tests_ignores_pytest_markers_on_helper_functions() -> None:
     module = ast.parse(
         "@pytest.mark.control('T-01', without='a/b.py::c')\n"
         "def test_a():\n    assert x\n    with pytest.raises(E): y\n"
@@ -67,6 +69,6 @@ def test_pytest_control_marker_is_ignored_on_functions_that_are_not_tests() -> N
 @pytest.mark.parametrize(
     "mark", ["control('T-01')", "control('T-01', 'x')", "control(without='x')"]
 )
-def test_pytest_control_marker_must_specify_a_threat_and_a_protection(mark: str) -> None:
+def test_pytest_marker_of_an_attack_test_must_specify_the_threat_and_disabled_protection(mark: str):
     with pytest.raises(ValueError, match="a control reads"):
         find_controls_in(ast.parse(f"@pytest.mark.{mark}\ndef test_a(): ...\n"), "tests/x.py")

@@ -39,7 +39,7 @@ def test_http_route_without_an_api_declaration_is_detected() -> None:
     assert "/v1/planted" in find_undeclared_paths(application)
 
 
-def test_every_declared_api_operation_has_a_route_on_its_declared_listener() -> None:
+def test_every_declared_api_operation_is_served_on_its_declared_port_or_socket() -> None:
     served = {
         (listener, operation_of(route))
         for listener, application in build_mocked_applications().items()
@@ -67,7 +67,8 @@ def is_trivial_handler(node: ast.AST) -> bool:
     return is_handler and len(body) == 1 and isinstance(body[0], ast.Return | ast.Expr)
 
 
-def test_number_of_single_expression_route_handlers_stays_within_its_limit(modules) -> None:
+def test_number_of_trivial_http_route_handlers_does_not_exceed_a_fixed_maximum(modules) -> None:
+    """A one-expression handler is usually needless: a route can bind a method directly."""
     found = [
         f"{path}::{node.name}"
         for path, module in modules.items()

@@ -124,7 +124,7 @@ def test_doc_pages_sections_and_design_decisions_cited_in_the_code_exist(root: P
         ("cluster/page.html", "<code>docs/how-to/a.md#b-c</code>"),
     ],
 )
-def test_reference_to_missing_section_is_detected_in_shipped_files(
+def test_docs_check_detects_a_shipped_file_that_cites_a_missing_manual_section(
     tmp_path: Path, name: str, text: str
 ) -> None:
     for path, content in ((name, text), ("docs/how-to/a.md", "# A\n")):
@@ -145,7 +145,7 @@ def load_manual(root: Path) -> dict[str, str]:
     return {name: page.read_text() for name, page in found.items() if not name.startswith(apart)}
 
 
-def test_index_lists_every_page(root: Path) -> None:
+def test_documentation_index_links_to_every_page_of_the_user_manual(root: Path) -> None:
     texts = load_manual(root)
     assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
 

@@ -25,7 +25,7 @@ def list_named_features(module):
     }
 
 
-def test_string_literals_refer_only_to_feature_packages_that_their_module_may_import(root, modules):
+def test_no_module_evades_the_import_rules_by_naming_a_feature_package_in_a_string(root, modules):
     allowed = load_needs(root) | {(name, name) for name in list_features(root)}
     strays = [
         f"{path}: features.{name}"
@@ -49,5 +49,5 @@ def test_string_literals_refer_only_to_feature_packages_that_their_module_may_im
         ('note("finish the upgrade to get the new features.")', set()),
     ],
 )
-def test_feature_name_in_string_literal_is_detected(source, names):
+def test_import_lint_finds_feature_package_names_inside_string_literals(source, names):
     assert list_named_features(ast.parse(source)) == names

@@ -106,7 +106,7 @@ def list_curve_calls(module: ast.Module) -> list[str]:
     ]
 
 
-def test_scan_for_cryptography_use_detects_signature_verification() -> None:
+def test_import_lint_counts_signature_verification_as_use_of_the_cryptography_library() -> None:
     module = ast.parse(
         "from cryptography import x509\nfrom cryptography.exceptions import InvalidSignature\n"
         "key: ec.EllipticCurvePublicKey\nkey.verify(signature, data, ec.ECDSA(SHA256()))\n"
@@ -115,8 +115,11 @@ def test_scan_for_cryptography_use_detects_signature_verification() -> None:
     assert list_curve_calls(module) == ["ec.ECDSA"]
 
 
-def test_only_the_module_named_system_imports_sources_of_randomness(modules: Modules) -> None:
-    """Ruff bans single calls. This test bans the whole modules `random`, `secrets` and `uuid`."""
+def test_sources_of_randomness_are_imported_by_only_one_designated_module(modules: Modules) -> None:
+    """Only cluster/host/system.py may import `random`, `secrets` or `uuid`.
+
+    Ruff's rules are not enough for this, because they ban only individual functions.
+    """
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
@@ -152,7 +155,7 @@ def test_package_has_py_typed_marker(root: Path, package: str) -> None:
     assert (root / package / "py.typed").is_file()
 
 
-def test_imports_inside_functions_are_detected() -> None:
+def test_import_scanner_finds_imports_inside_functions() -> None:
     module = ast.parse(
         "from typing import TYPE_CHECKING\n"
         "if TYPE_CHECKING:\n    import ssl\n"

@@ -39,7 +39,7 @@ def _collect_metrics() -> Iterable[Metric]:
 
 
 def _parse_gauges() -> Iterable[tuple[str, frozenset[str]]]:
-    """Yield the name and labels of each gauge that the source of `gauges` defines."""
+    """Parse the module `gauges`, and yield the name and labels of each Prometheus gauge in it."""
     tree = ast.parse(Path(gauges.__file__).read_text())
     for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
         texts = [
@@ -93,7 +93,7 @@ def test_metrics_documentation_lists_every_metric_with_its_type_and_labels(page:
     assert set(_NAME.findall(page)) == set(code)
 
 
-def test_metrics_documentation_lists_every_refusal_reason(page: str) -> None:
+def test_metrics_documentation_lists_every_reason_label_used_for_counting_refusals(page: str):
     table, _, _ = page.partition("| reason |")[2].partition("\n\n")
     named = {name for line in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", line)}
     assert named == {reason.value for reason in Refused}

@@ -18,7 +18,7 @@ def test_every_mutant_listed_as_harmless_exists_and_has_a_justification(mutants:
     assert all(harmless.values())
 
 
-def test_mutation_test_config_covers_the_seal_package_and_lists_only_existing_tests() -> None:
+def test_mutation_testing_config_covers_all_encryption_modules_and_cites_existing_tests() -> None:
     seal = {f"cluster/seal/{path.name}" for path in targets.ROOT.glob("cluster/seal/[a-z]*.py")}
     assert seal <= targets.TESTS.keys()
     patterns = " ".join(group for groups in targets.TESTS.values() for group in groups).split()

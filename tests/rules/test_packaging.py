@@ -24,8 +24,10 @@ CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
 
 
 @pytest.mark.usefixtures("git_clone")
-def test_wheel_and_sdist_contain_project_files_and_no_stray_key(root: Path, tmp_path: Path) -> None:
-    """Keys must be excluded even without .gitignore, which releases and Docker builds lack."""
+def test_wheel_and_sdist_include_all_source_files_but_no_key_files_left_in_the_checkout(
+    root: Path, tmp_path: Path
+):
+    """The build must not rely on .gitignore to exclude keys: releases and Docker builds lack it."""
     tree = tmp_path / "tree"
     ours = {path.as_posix() for path in known_files(root) if path.parts[0] in SHIPPED}
     ours = {name for name in ours if not name.startswith(CHECKOUT_ONLY)}

@@ -57,7 +57,7 @@ def test_planting_a_bug_fails_if_its_patch_no_longer_fits_the_source(tmp_path: P
             plant_tree(replacements, tmp_path)
 
 
-def test_every_entry_point_of_a_patched_source_copy_runs_the_planted_bug(tmp_path: Path) -> None:
+def test_bug_planted_in_a_copy_of_the_source_takes_effect_in_every_entry_point(tmp_path: Path):
     """The patched code must be loaded even with an empty environment and from another directory."""
     planted = 'raise SystemExit("planted")\ndef main('
     edits = tuple(

@@ -96,7 +96,7 @@ def find_foreign_names(modules):
     return found
 
 
-def test_every_use_of_another_packages_private_api_is_listed_as_having_a_fallback(root, modules):
+def test_private_apis_of_other_packages_are_used_only_if_allowlisted(root, modules):
     lab = {
         path.relative_to(root).as_posix(): ast.parse(path.read_text())
         for path in (root / "lab").rglob("*.py")

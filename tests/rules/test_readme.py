@@ -80,7 +80,7 @@ def test_readme_animation_shows_no_file_path(svg):
     assert "/" not in "".join(ET.fromstring(svg).itertext())  # noqa: S314  # our own file
 
 
-def test_progress_lines_are_animated_but_absent_from_still_image():
+def test_overwritten_progress_lines_appear_in_the_readme_animation_but_not_its_still_image():
     received = [(0, "$ go\r\n"), (1, "\r\x1b[Jone\r\ntwo\x1b[1A\r"), (2, "\r\x1b[Jdone <1>\r\n")]
     svg = draw_animation("title", [Transcript("heading", received)], 4)
     assert list_last_screen(svg) == [("$ go", 0), ("done <1>", 2)]
@@ -95,7 +95,9 @@ def test_progress_lines_are_animated_but_absent_from_still_image():
         ((9, "logging in with battery-staple\r\n"), "silent"),
     ],
 )
-def test_recorder_fails_if_demo_program_stalls_exits_or_misses_value(last, fault):
+def test_recording_the_readme_demo_fails_if_its_program_stalls_exits_or_misses_a_password(
+    last, fault
+):
     received = [
         (0, "$ go\r\nlogging in with hunter2\r\n"),
         (3, "logging in with correct-horse\r\n"),

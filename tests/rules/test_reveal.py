@@ -283,7 +283,7 @@ def test_only_listed_modules_access_secret_values_or_keys(modules: Modules, what
         "match record:\n    case AuthorityRecord(private_key=key): pass",
     ],
 )
-def test_every_form_of_key_or_value_access_is_detected(line: str) -> None:
+def test_source_scan_detects_each_way_of_accessing_secret_values_or_encryption_keys(line: str):
     names = set().union(*WAYS.values())
     assert takes(ast.parse(line), names)
     assert not takes(ast.parse("store.key_epoch, record.certificate, name.encode()"), names)

@@ -9,7 +9,7 @@ from tests.harness.repetition.judge import find_command, list_commands
 from tests.harness.repetition.rows import Row
 
 
-def test_every_command_has_exactly_one_declared_behaviour_for_being_run_twice():
+def test_every_command_is_classified_exactly_once_by_what_happens_if_it_is_run_twice():
     scenes = (*table.SIMULATED.values(), *table.ON_PROCESSES.values())
     rows = {find_command(step.line) for scene in scenes for step in scene if isinstance(step, Row)}
     listed = [*rows, *table.ELSEWHERE, *table.KEEP_RUNNING, *table.CHANGE_NOTHING]
@@ -17,7 +17,7 @@ def test_every_command_has_exactly_one_declared_behaviour_for_being_run_twice():
 
 
 @pytest.mark.parametrize("command", table.ELSEWHERE)
-def test_each_test_cited_for_a_commands_rerun_behaviour_runs_that_command_twice(root, command):
+def test_tests_listed_as_running_a_command_twice_really_run_it_twice(root, command):
     path, name = table.ELSEWHERE[command]
     module = ast.parse((root / "tests" / path).read_text())
     (test,) = (node for node in module.body if getattr(node, "name", "") == name)

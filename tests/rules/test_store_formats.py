@@ -33,7 +33,7 @@ def list_arguments(module, function, position):
 
 
 def list_format_numbers(module):
-    """Return each `FORMAT_N` in a module, and each other constant that is used as a format."""
+    """Return the constants in `module` that serve as store format versions, such as `FORMAT_2`."""
     names = nodes_of(module, ast.Name, ast.Attribute)
     nodes = {node for node in names if re.fullmatch(r"FORMAT_\d+", get_name(node))}
     nodes.update(list_arguments(module, "require_format", 1))
@@ -48,7 +48,7 @@ def list_format_numbers(module):
     ]
 
 
-def test_every_field_passed_to_can_store_is_defined_in_a_store_format(modules):
+def test_store_format_checks_in_the_code_refer_only_to_known_record_fields(modules):
     paths = {
         ast.literal_eval(argument)
         for module in modules.values()

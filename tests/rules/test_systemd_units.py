@@ -99,9 +99,9 @@ def test_unit_disables_swap_and_core_dumps(root: Path, name: str) -> None:
 
 @pytest.mark.parametrize("name", UNITS)
 def test_oom_killer_prefers_ordinary_programs_to_strongroom_daemons(root: Path, name: str) -> None:
-    """A daemon must also survive if the OOM killer ends one of its hooks or health checks.
+    """The units also need `OOMPolicy=continue`.
 
-    By default, systemd would then stop the whole unit.
+    Without it, systemd stops a daemon when the OOM killer ends a child, such as a health check.
     """
     assert {"OOMScoreAdjust=-900", "OOMPolicy=continue"} <= set(read_unit(root, name).splitlines())
 

@@ -51,7 +51,7 @@ def test_documented_threat_ids_match_the_pytest_threat_markers(root: Path, threa
     assert set(marked) - ids == set(), "tests marked with a row that does not exist"
 
 
-def test_threat_row_is_parsed_into_id_and_mechanisms() -> None:
+def test_threat_table_parser_extracts_the_threat_id_and_the_cited_code_locations() -> None:
     mechanism = "`cluster/pki/tls.py::server_context`, `agent/main.py`"
     (row,) = parse_threat_rows(
         f"| id | claim |\n|---|---|\n| T-07 | claim | {mechanism} | `tests/x/y.py` |\n"

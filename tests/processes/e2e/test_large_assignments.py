@@ -20,7 +20,10 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def cluster(record_property) -> Iterator[RunningCluster]:
-    """A cluster whose only node has the unrelated service `pay`. The node's agent is stopped."""
+    """A cluster with one node, whose memory-limited agent is stopped.
+
+    The node has the small service `pay`, which a test's large services must not disturb.
+    """
     with running_cluster(agents=1) as running:
         (agent,) = running.agents
         running.create_secret("key", b"first")
@@ -113,7 +116,7 @@ def test_services_exceeding_the_nodes_memory_budget_fail_until_space_is_freed(
     assert not any(large.fetch_task_error(cluster, name) for name in mounted)
 
 
-def test_values_exceeding_agent_memory_are_delivered_after_a_reboot(
+def test_memory_limited_agent_receives_many_large_secrets_again_after_a_reboot(
     cluster: RunningCluster,
 ) -> None:
     (agent,) = cluster.agents

@@ -98,14 +98,14 @@ def test_ldap_user_can_log_in_and_use_the_rights_of_their_team(site):
 
 
 @pytest.mark.threat("T-157")
-def test_login_verifies_the_cluster_before_it_reads_the_password(site):
+def test_login_checks_the_cluster_fingerprint_before_reading_the_password(site):
     *words, place, flag, name = site.login_words("bob")
     other = f"{place.partition('sha256:')[0]}sha256:{'0' * 64}"
     output = CommandLine(site.cluster.base / "misled").refused(3, *words, other, flag, name)
     assert "does not belong to the cluster" in output  # and not that the password is empty
 
 
-def test_team_commands_warn_of_a_group_that_matches_nobody(site):
+def test_team_create_and_update_warn_if_the_given_ldap_group_does_not_exist(site):
     done = site.admin.run("team", "create", "typo", "--group", f"cn=wbe,{GROUPS}")
     assert done.code == 0, done
     assert "finds no group cn=wbe" in done.stderr, done
@@ -133,7 +133,7 @@ def test_user_whose_ldap_entry_is_unreadable_keeps_access_until_an_admin_removes
     server.restart()
 
 
-def test_dry_run_lists_the_ldap_users_who_would_lose_access(site):
+def test_dry_run_of_new_ldap_settings_lists_the_users_who_would_lose_access(site):
     site.login("bob", "dry-run")
     before = site.admin.json("sign-on", "show")
     typed = read_page_commands("sign-on#openldap")[0].replace(
@@ -197,7 +197,7 @@ def test_login_password_is_neither_echoed_nor_written_to_a_file(site):
 
 
 @pytest.mark.threat("T-161")
-def test_user_deleted_from_ldap_loses_access_and_their_event_stream(site):
+def test_deleting_a_user_from_ldap_revokes_their_access_and_closes_their_event_stream(site):
     server, web = site.server, f"cn=web,{GROUPS}"
     server.change(web, "add", "member", dn := server.add_person("erin"))
     server.change(web, "add", "member", server.add_person("leaver"))
@@ -240,7 +240,10 @@ def test_backup_restore_suspends_ldap_sign_on_until_an_admin_reenables_it(site):
 @pytest.mark.threat("T-159")
 @pytest.mark.threat("T-161")
 def test_failed_ldap_logins_count_towards_one_limit_across_all_managers(tmp_path):
-    """The managers also keep checking users against LDAP after one manager is killed."""
+    """The test also kills the manager that periodically checks users against LDAP.
+
+    Another manager must take over, and revoke the access of a user whose LDAP account is locked.
+    """
     with running_slapd(tmp_path) as server, running_cluster(3, engine="etcd") as cluster:
         admin = CommandLine(cluster.base / "admin")
         admin.ok(

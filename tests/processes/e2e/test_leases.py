@@ -47,7 +47,7 @@ def relay(cluster: RunningCluster) -> Iterator[Relay]:
 
 
 def list_mounted_files(agent: AgentProcess) -> set[str]:
-    """Return the names of the service's files that exist on this node."""
+    """Return the names of the secret files of the service `lab` that exist on the agent's node."""
     return {name for name in FILES if agent.read("lab", name) is not None}
 
 
@@ -78,12 +78,10 @@ def has_lease_expired(agent: AgentProcess, lease_s: float) -> bool:
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-33")
-def test_files_are_wiped_when_leases_expire_and_return_on_reconnect(
+def test_offline_node_wipes_files_with_expired_leases_and_restores_them_on_reconnect(
     cluster: RunningCluster, relay: Relay
 ) -> None:
-    """Two nodes lose the network. One keeps running; the other is suspended until its lease
-    expires.
-    """
+    """An agent that was suspended when a lease expired must wipe the file as soon as it resumes."""
     for name in FILES:
         cluster.create_secret(name, name.encode())
     wipe = {"on_lease_loss": "wipe"}

@@ -30,7 +30,7 @@ kill $!
 """
 
 
-def test_warning_about_revoking_a_password_in_use_ends_once_the_program_restarts_on_change(user):
+def test_rotation_warns_of_locking_a_program_out_unless_it_uses_the_restart_on_change_flag(user):
     with run_redis("user web on >first-password +ping") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -48,7 +48,7 @@ def test_warning_about_revoking_a_password_in_use_ends_once_the_program_restarts
     assert "locked out" not in (user.home / "remedied").read_text()
 
 
-def test_rotating_the_password_of_a_single_postgresql_role_warns_that_logins_will_fail(user):
+def test_rotation_warns_of_failing_logins_if_its_postgresql_hook_uses_only_one_role(user):
     (user.home / "party.toml").write_text(
         f'type = "postgresql-one-role"\naddress = "{user.home}"\nuser = "admin"\n'
         'account = "web"\nsecret = "db"\n'

@@ -77,7 +77,11 @@ def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
 
 
 @pytest.mark.threat("T-136")
-def test_quorum_recovery_with_await_admission_flag_does_not_revive_revoked_access() -> None:
+def test_quorum_recovery_can_suspend_nodes_and_operators_until_an_admin_approves_them() -> None:
+    """The surviving manager may have missed a revocation, so recovery could revive revoked access.
+
+    The flag `--await-admission` prevents that.
+    """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
         first, second, survivor = cluster.managers

@@ -40,7 +40,7 @@ def _start_replacement(cluster: RunningCluster, lost: ManagerProcess) -> Manager
     return fresh
 
 
-def test_dead_manager_is_replaced_under_load_and_the_leader_can_be_removed() -> None:
+def test_cluster_keeps_accepting_writes_when_a_dead_manager_or_the_leader_is_removed() -> None:
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         shell = enrol_admin(cluster)
         lost = next(manager for manager in cluster.managers if manager is not cluster.leader())

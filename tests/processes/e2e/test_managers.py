@@ -31,7 +31,7 @@ def _list_secret_names(cluster: RunningCluster, manager: ManagerProcess) -> set[
 
 
 def test_no_write_fails_or_is_lost_while_managers_join(cluster: RunningCluster) -> None:
-    """A join with the wrong unlock key is refused, and does not spend the token."""
+    """The test also tries a join with a wrong unlock key, which must not use up the join token."""
     with Writer(cluster) as writer:
         wait_until(lambda: len(writer.acknowledged) > 5, "writes go on")
         newcomer = cluster.add_manager()

@@ -73,7 +73,7 @@ def ada(site, tmp_path):
     return shell
 
 
-def test_one_token_replaces_an_expired_cli_context_that_trusts_the_old_root_ca(site, ada):
+def test_expired_operator_needs_only_one_token_to_enrol_again_after_a_root_ca_rotation(site, ada):
     _, admin = site
     expired = open_contexts(ada).load("default")._replace(not_after=1.0)
     open_contexts(ada).save(expired)
@@ -85,7 +85,7 @@ def test_one_token_replaces_an_expired_cli_context_that_trusts_the_old_root_ca(s
     assert open_contexts(ada).load("default") == expired
 
 
-def test_admin_with_sudo_regains_access_after_a_root_ca_rotation_without_a_token(site, ada):
+def test_operator_who_missed_a_root_ca_rotation_regains_access_through_the_admin_socket(site, ada):
     cluster, _ = site
     ada.env["SUDO_USER"] = "root"
     socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
@@ -104,7 +104,7 @@ def test_operator_who_missed_a_root_ca_rotation_is_shown_a_working_enrol_command
     ada.ok("secret", "ls", "--context", "new")
 
 
-def test_trust_token_reconnects_a_node_whose_root_ca_and_manager_address_are_outdated(site):
+def test_node_with_an_outdated_root_ca_and_manager_address_reconnects_using_a_trust_token(site):
     cluster, admin = site
     (node,) = cluster.agents
     data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{find_free_ports(1)[0]}",)

@@ -58,7 +58,10 @@ class Site:
         return path
 
     def restore(self, backup: str, host: str = "127.0.0.1") -> None:
-        """Restore the backup into a new manager. On another `host`, it reuses the old ports."""
+        """Stop the current manager, and restore `backup` on a new manager that listens on `host`.
+
+        If `host` is not the default, the new manager uses the old manager's port numbers.
+        """
         old = self.manager
         old.stop()
         name = f"m{len(self.cluster.managers) + 1}"
@@ -108,7 +111,7 @@ def load_identity(agent: AgentProcess):
     return DataDirectory(agent.data_dir).fetch_identity()
 
 
-def test_nodes_rejoin_with_a_trust_token_after_restoring_a_backup_older_than_a_ca_rotation(
+def test_nodes_can_rejoin_with_a_token_after_a_backup_restore_undoes_a_ca_rotation(
     site: Site,
 ):
     site.create_cluster("--service-ttl", "20s")

@@ -76,7 +76,7 @@ def create(cluster):
         yield lambda *words: Application(cluster, stack, *words)
 
 
-def test_pending_signal_for_a_starting_program_survives_an_agent_restart(create):
+def test_reload_signal_waits_for_a_program_to_install_its_handler_despite_an_agent_restart(create):
     app = create("slow", "--on-change-signal", "USR1")
     reload = "trap 'echo $(cat /run/secrets/TOKEN)' USR1"
     app.start(f"mkfifo go; echo started; read line <go; {reload}; {IDLE}")
@@ -92,7 +92,9 @@ def test_pending_signal_for_a_starting_program_survives_an_agent_restart(create)
     assert app.rotate("four").stderr == ""
 
 
-def test_rotate_warns_until_a_starting_container_can_handle_the_on_change_signal(cluster, create):
+def test_secret_rotate_warns_if_a_container_has_no_handler_for_its_reload_signal_yet(
+    cluster, create
+):
     app, plugin = create("boxed"), cluster.base / "plugin.sock"
     asyncio.run(call(plugin, "VolumeDriver.Create", Name="boxed", Opts={"signal": "USR1"}))
     path = asyncio.run(call(plugin, "VolumeDriver.Mount", Name="boxed", ID="4f"))["Mountpoint"]
@@ -211,7 +213,7 @@ def test_program_crashed_by_a_new_secret_value_restarts_after_the_value_is_rolle
     assert program.stop() == 0
 
 
-def test_rollout_stays_paused_until_a_program_runs_without_crashing(create):
+def test_rollout_paused_by_a_program_crash_finishes_once_the_program_keeps_running(create):
     app = create("stopped")
     failing = app.start(f'[ "$TOKEN" = one ] || exit 3; {SERVER}', *RESTART)
     done = app.rotate("bad", "--format", "json")
@@ -242,7 +244,7 @@ def test_rotate_waits_until_the_program_has_restarted_with_or_without_a_canary_r
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
-def test_rotate_reports_both_a_pending_program_restart_and_outdated_environment_variables(create):
+def test_secret_rotate_warns_about_restarting_programs_and_programs_with_stale_environments(create):
     app = create("mixed", "--update-patience", "1s")
     stale = app.start(SERVER, "--secrets-as-env")
     app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)
@@ -252,7 +254,7 @@ def test_rotate_reports_both_a_pending_program_restart_and_outdated_environment_
     assert app.error().startswith("the old value is still")
 
 
-def test_waiting_exec_explains_that_the_agent_has_not_reached_any_manager():
+def test_exec_command_says_why_it_waits_if_the_agent_has_not_reached_any_manager():
     with running_cluster(agents=1) as cluster:
         shell, (agent,) = open_admin_shell(cluster), cluster.agents
         agent.kill()
@@ -268,7 +270,7 @@ def test_waiting_exec_explains_that_the_agent_has_not_reached_any_manager():
         assert "check the name" not in waiting.text()
 
 
-def test_health_check_during_a_restart_applies_to_the_new_process_not_the_old(create):
+def test_health_check_after_a_rotation_tests_the_restarted_program_not_the_old_process(create):
     app = create("judged")
     app.start(SERVER.replace("sleep 0.3", "[ $TOKEN = one ] && sleep 2"), *RESTART)
     check = json.dumps(["/bin/sh", "-c", f"[ $(tail -n 1 {app.directory}/log) != bad ]"])
@@ -280,7 +282,8 @@ def test_health_check_during_a_restart_applies_to_the_new_process_not_the_old(cr
     assert app.log() == ["one", "stopped", "bad", "stopped", "one"]
 
 
-def test_rotations_while_a_program_is_stopping_cause_one_restart_which_sigterm_cancels(create):
+def test_several_rotations_while_a_program_is_stopping_cause_only_one_restart(create):
+    """If `exec` gets SIGTERM during that time, it must exit instead of restarting the program."""
     app = create("busy", "--update-patience", "1s")
     stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
     program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)

@@ -244,7 +244,7 @@ def operator_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("backups").mkdir()
 
 
-def test_reports_on_a_long_history_stay_within_the_response_limit(
+def test_reports_on_a_long_delivery_history_stay_within_the_response_size_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with running_cluster(agents=1) as cluster:

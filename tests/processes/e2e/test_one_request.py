@@ -100,10 +100,7 @@ def test_request_id_of_a_command_appears_in_the_audit_and_the_agent_log(
 def test_rotation_to_a_generated_value_keeps_one_request_id_through_all_steps(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """The request id must also reach the background job that later makes the new version primary.
-
-    That job uses a separate transaction.
-    """
+    """A background job finishes the rotation later, and must reuse the command's request id."""
     manager, agent = cluster.managers[0], cluster.agents[0]
     cluster.create_secret("made", b"first")
     cluster.create_service("mill", UID + 1, "made", constraints=[f"node.name=={agent.name}"])

@@ -48,7 +48,9 @@ def write_programs(directory, python=sys.executable, prelude=""):
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("kind", ["conda", "without wrappers"])
-def test_delivery_and_signals_work_on_a_python_without_syscall_wrappers(tmp_path, kind):
+def test_secrets_and_reload_signals_are_delivered_even_if_python_lacks_syscall_wrappers(
+    tmp_path, kind
+):
     if kind == "conda":
         if not CONDA_PYTHON.exists():
             pytest.skip("no Python of conda-forge; `make test-tools` installs it with micromamba")

@@ -85,7 +85,7 @@ def test_guide_commands_run_in_order_and_print_the_documented_output(tmp_path):
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
-def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights):
+def test_documented_redis_example_can_log_in_before_and_after_a_password_rotation(tmp_path, rights):
     with new_user(tmp_path) as user, tempfile.TemporaryDirectory(dir="/tmp") as directory:
         project = Path(directory, "shop")
         project.parent.chmod(0o755)

@@ -175,7 +175,7 @@ def test_manager_without_a_quorum_is_not_ready_and_says_why() -> None:
         )
 
 
-def test_another_manager_takes_over_task_placement_when_the_elected_managers_etcd_hangs() -> None:
+def test_task_scheduling_moves_to_another_manager_if_etcd_hangs_on_the_scheduling_manager() -> None:
     with empty_cluster("etcd") as cluster:
         monitoring = start_three_managers(cluster)
         cluster.add_agent()

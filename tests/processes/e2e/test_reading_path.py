@@ -27,7 +27,7 @@ def test_rotation_calls_functions_in_the_documented_order(tmp_path):
         assert function in later_calls, f"{function} does not run after those before it on the page"
 
 
-def test_example_script_warns_only_once_about_an_untested_etcd_version():
+def test_five_ideas_example_script_warns_only_once_about_an_untested_etcd_version():
     """To trigger the warning, the test pretends that etcd 3.3 is the only tested version."""
     start = (
         "import runpy; from strongroom.cluster.engine import etcd_version; "

@@ -31,7 +31,9 @@ def directory() -> Iterator[Path]:
         ("properties", read_by_java),
     ],
 )
-def test_real_parser_reads_each_escaped_value_back_unchanged(escape, read, seed, directory) -> None:
+def test_values_escaped_by_template_filters_are_read_back_unchanged_by_real_parsers(
+    escape, read, seed, directory
+):
     draw = random.Random(seed)
     pieces = [*NASTY, *"\\\\''\"\"$$=!n0u\x01\x0c\x1b\xa0\ufffe", "${", "$A", "\\0101"]
     values = [*AWKWARD, *("".join(draw.choices(pieces, k=draw.randint(1, 8))) for _ in range(1500))]

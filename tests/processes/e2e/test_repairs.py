@@ -42,7 +42,7 @@ def copy_on_change(file):
     return "--on-change-command", json.dumps(["/bin/cp", "-f", "/run/secrets/db", str(file)])
 
 
-def test_command_suggested_by_status_undoes_an_update_that_broke_the_on_change_command(
+def test_status_suggests_a_working_fix_after_a_service_update_breaks_the_reload_command(
     shell, reloaded
 ):
     shell.ok("secret", "create", "key", stdin=b"key")

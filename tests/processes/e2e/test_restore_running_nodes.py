@@ -21,7 +21,7 @@ def list_lost_secrets(admin: ReleaseShell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
 
 
-def test_node_keeps_values_newer_than_a_restored_backup_until_stored_again_or_discarded() -> None:
+def test_node_keeps_secrets_missing_from_a_restored_backup_until_replaced_or_discarded() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -98,7 +98,8 @@ def test_node_keeps_values_newer_than_a_restored_backup_until_stored_again_or_di
         assert list_lost_secrets(admin) == {}
 
 
-def test_restore_does_not_refill_a_wiped_file_with_an_older_value_until_an_admin_agrees() -> None:
+def test_outdated_secret_from_a_backup_is_not_delivered_to_a_node_without_admin_consent() -> None:
+    """Consent is needed even if the node has wiped its newer value because a lease expired."""
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -144,8 +145,8 @@ def test_restore_does_not_refill_a_wiped_file_with_an_older_value_until_an_admin
         assert list_lost_secrets(admin) == {}
 
 
-def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> None:
-    """A backup restored as a trial must not revoke a database role of the still running cluster."""
+def test_restored_cluster_revokes_a_database_role_created_after_the_backup_only_on_request():
+    """A restore may be only a drill, in which case the original cluster still uses that role."""
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
         write_hook_config(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))

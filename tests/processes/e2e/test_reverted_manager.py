@@ -49,7 +49,7 @@ def test_offline_node_keeps_its_files_when_a_reverted_manager_reuses_a_version_n
     site.store_lost_secrets()
 
 
-def test_node_keeps_its_files_when_the_manager_is_reverted_to_before_the_nodes_certificate(site):
+def test_node_keeps_its_files_if_a_reverted_manager_does_not_know_its_renewed_certificate(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()

@@ -46,7 +46,7 @@ def read_values(cluster: RunningCluster) -> list[bytes | None]:
 
 
 def list_recipients(cluster: RunningCluster, version: int) -> set[str]:
-    """Return the names of the nodes to which this version of the secret was issued."""
+    """Return the names of the nodes that were sent this version of the secret `credential`."""
     where = cluster.ok("GET", "/v1/secrets/credential/where")
     return {receipt["node"] for receipt in where["receipts"] if receipt["version"] == version}
 
@@ -126,7 +126,10 @@ def test_unresponsive_node_pauses_the_rollout_until_it_is_resumed(
 
 
 def _resume_and_check_finished(shell: CommandLine) -> bool:
-    """Resume the newest rollout; return whether it finished. Under load it may time out again."""
+    """Resume the newest rollout, and return whether it finished.
+
+    On a busy machine, the rollout may time out and pause again instead.
+    """
     shell.run("rollout", "resume", fetch_newest_rollout(shell)["id"])
     return bool(fetch_newest_rollout(shell)["state"] == "finished")
 

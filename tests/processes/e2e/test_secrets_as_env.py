@@ -26,7 +26,9 @@ def run_dev_script(home, rights, script):
 
 
 @pytest.mark.parametrize("rights", MODES)
-def test_program_gets_imported_variables_and_ends_when_its_service_is_removed(tmp_path, rights):
+def test_program_gets_imported_environment_variables_and_stops_when_its_service_is_removed(
+    tmp_path, rights
+):
     """Removing the service must end the program's child processes too."""
     script = """
 import A=first
@@ -41,7 +43,7 @@ import A=second b=new
 
 
 @pytest.mark.needs_root
-def test_exec_in_a_private_mount_namespace_stops_its_program_only_if_secrets_are_remounted(
+def test_program_in_a_private_mount_namespace_runs_until_its_secrets_tmpfs_is_replaced(
     tmp_path,
 ):
     """Under systemd, `PrivateTmp=` or `ProtectSystem=` puts `exec` in a private mount namespace."""
@@ -57,7 +59,7 @@ in_unit --secrets-as-env -- sh -c 'sleep 1; echo $A' || echo $?
 
 
 @pytest.mark.long
-def test_import_waits_for_staged_rollouts(tmp_path):
+def test_secret_import_returns_only_after_a_staged_rollout_has_delivered_the_new_values(tmp_path):
     script = """
 import A=1 B=1
 strongroom service update shop --update-parallelism 1 --update-monitor 1s \
@@ -94,8 +96,8 @@ run printenv A
 
 
 @pytest.mark.needs_root
-def test_secret_import_restricts_a_new_service_to_the_local_node(tmp_path):
-    """A later import exits with an error if its new value fails the health check."""
+def test_service_created_by_secret_import_is_restricted_to_the_local_node(tmp_path):
+    """The test also checks that an import fails if a new value makes the service unhealthy."""
     script = """
 hostname dev-node
 import A=good

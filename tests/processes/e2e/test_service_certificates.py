@@ -105,7 +105,9 @@ def test_service_private_key_is_in_no_file_outside_the_tmpfs(cluster: RunningClu
 
 
 @pytest.mark.threat("T-07")
-def test_manager_rejects_a_service_certificate_in_the_handshake(cluster: RunningCluster) -> None:
+def test_manager_api_refuses_tls_clients_that_present_a_service_certificate(
+    cluster: RunningCluster,
+):
     (manager, agent) = (cluster.managers[0], cluster.agents[0])
     mount = agent.mount("red")
     assert cluster.operator is not None
@@ -118,8 +120,13 @@ def test_manager_rejects_a_service_certificate_in_the_handshake(cluster: Running
 
 
 @pytest.mark.threat("T-31")
-def test_mutual_tls_survives_renewals_and_rejects_another_service(cluster: RunningCluster) -> None:
-    """No request fails, although an agent restarts and another secret of the service is rotated."""
+def test_mutual_tls_between_replicas_of_a_service_survives_certificate_renewals(
+    cluster: RunningCluster,
+):
+    """No request between the replicas may fail, even during an agent restart or a secret rotation.
+
+    A client with another service's certificate must be rejected.
+    """
     near, far = cluster.agents
     (port,) = find_free_ports(1)
     with (
@@ -148,7 +155,7 @@ def test_mutual_tls_survives_renewals_and_rejects_another_service(cluster: Runni
     assert [line for line in attempts if not (line.get("echoed") and line.get("red"))] == []
 
 
-def test_restarted_agent_generates_a_new_service_key(cluster: RunningCluster) -> None:
+def test_restarted_agent_generates_a_new_tls_private_key_for_a_service(cluster: RunningCluster):
     agent = cluster.agents[0]
     mount = agent.mount("blue")
     before = (mount / "tls.key").read_bytes()

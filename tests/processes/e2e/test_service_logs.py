@@ -52,7 +52,9 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def test_service_logs_shows_program_output_with_secrets_redacted(cluster: RunningCluster) -> None:
-    """The log survives a rotation and a killed agent, because a separate process keeps it."""
+    """A separate process stores the output, so it stays available and redacted after an agent
+    crash.
+    """
     admin, agent = open_admin_shell(cluster), cluster.add_agent(name="w1")
     admin.ok("secret", "create", "db", stdin=b"hunter22")
     admin.ok("service", "create", "web", "--secret", "db", "--uid", UID)

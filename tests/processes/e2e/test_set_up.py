@@ -48,7 +48,7 @@ def test_venv_setup_skips_dependency_sets_that_are_already_installed(checkout):
     assert list_work(checkout, "lab", "first") == []
 
 
-def test_lab_gets_the_runtime_dependencies_and_no_developer_tool(checkout):
+def test_lab_virtualenv_has_the_runtime_dependencies_but_no_developer_tools(checkout):
     list_work(checkout, "lab", "first")
     runtime, lab = (
         set(re.findall(r"^([\w-]+)==", (checkout / name).read_text(), re.MULTILINE))

@@ -52,7 +52,8 @@ def test_a_refused_command_changes_nothing(site, command):
     assert list_audited_changes(cluster) == before
 
 
-def test_secret_update_validates_a_new_version_overlap_against_the_new_rotation_period(site):
+def test_secret_update_can_change_the_overlap_period_and_rotation_interval_together(site):
+    """The new overlap period must be validated against the new interval, not the old one."""
     _, ada = site
     ada.ok("secret", "create", "both", "--generate", "hex", "--rotate-every", "2h")
     for hours, period in (

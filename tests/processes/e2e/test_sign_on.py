@@ -86,7 +86,7 @@ def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
     site.admin.ok(*site.connection)
 
 
-def test_second_login_reuses_the_manager_address_and_applies_the_users_current_groups(
+def test_second_login_picks_up_changed_oidc_groups_and_needs_no_manager_address(
     site: SignOnSite,
 ):
     bob, browser = site.open_shell("bob"), SignOnBrowser(site.provider)
@@ -161,7 +161,9 @@ def test_login_with_a_device_code_succeeds(site: SignOnSite) -> None:
 
 
 @pytest.mark.threat("T-154")
-def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: SignOnSite) -> None:
+def test_oidc_client_secret_is_used_for_login_but_never_printed_or_stored_in_plaintext(
+    changeable_site: SignOnSite,
+):
     site, manager = changeable_site, changeable_site.cluster.managers[0]
     site.provider.set_accounts(dave={"groups": ["platform"]}, erin={})
     connect = (*site.connection, "--client-id", "with-secret")
@@ -189,7 +191,9 @@ def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: S
 def test_login_checks_the_required_group_in_a_nested_oidc_claim(
     changeable_site: SignOnSite,
 ) -> None:
-    """The login also works through an HTTPS proxy."""
+    """The test also checks that `operator login` can reach the OIDC provider through an HTTPS
+    proxy.
+    """
     site = changeable_site
     site.provider.set_accounts(
         frank={"realm_access": {"roles": ["staff", "platform"]}},
@@ -234,9 +238,10 @@ def test_tokens_with_hundreds_of_groups_are_accepted(
 def test_user_can_log_in_through_a_lemonldap_oidc_provider(
     changeable_site: SignOnSite, tmp_path: Path
 ):
-    """LemonLDAP lists a user's groups at its userinfo endpoint, which needs the access token.
+    """This also tests the verification of the access token against its hash (`at_hash`).
 
-    So getting the admin role from a group shows that the token's hash (`at_hash`) was verified.
+    The user becomes an admin through a group, and fetching groups from LemonLDAP needs a verified
+    access token.
     """
     site, (port,) = changeable_site, find_free_ports(1)
     with run_lemonldap(tmp_path, port) as provider:

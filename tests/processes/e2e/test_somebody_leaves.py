@@ -85,7 +85,7 @@ def test_removed_admins_credentials_are_listed_and_revoked(tmp_path):  # noqa: P
         assert not site.try_unlock("bob.key")
 
 
-def test_documented_offboarding_finds_and_rotates_a_members_secrets(tmp_path):
+def test_documented_offboarding_steps_find_and_rotate_the_secrets_of_a_removed_operator(tmp_path):
     with rights_site(tmp_path) as site:
         shell = site.shell
 

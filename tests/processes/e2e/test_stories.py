@@ -9,7 +9,7 @@ from tests.harness.security.planted import ROOT
 
 
 @pytest.mark.needs_root
-def test_a_story_fails_with_a_planted_bug_and_prints_its_commands(tmp_path):
+def test_scenario_runner_detects_a_planted_bug_and_prints_the_commands_that_triggered_it(tmp_path):
     steps = "rotate_generated; rotate_generated"
     command = [
         sys.executable,

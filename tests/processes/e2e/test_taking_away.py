@@ -18,10 +18,10 @@ def cluster():
 
 
 @pytest.mark.threat("T-211")
-def test_locked_files_of_a_service_do_not_block_delivery_to_another(cluster):
-    """Managers do not resend a value that a node already has for another service.
+def test_service_that_locks_its_secret_files_does_not_block_delivery_to_another_service(cluster):
+    """If two services on a node share a secret, the agent copies it from one service to the other.
 
-    The agent tries to copy it from that service's files, and must not hang if they are locked.
+    A lock on the source file must not make the agent hang.
     """
     (agent,) = cluster.agents
     for name in ("a", "b", "c"):

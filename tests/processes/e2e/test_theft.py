@@ -81,7 +81,7 @@ def _is_issued_by(chain: bytes, anchors: bytes) -> bool:
 
 
 @pytest.mark.threat("T-133")
-def test_restore_after_a_manager_is_stolen_keeps_nodes_and_refuses_stolen_credentials() -> None:
+def test_cluster_restored_after_a_theft_refuses_stolen_credentials_but_keeps_its_nodes() -> None:
     with empty_cluster() as cluster:
         admin = CommandLine(cluster.base / "admin")
         agent, credentials = _create_cluster(cluster, admin)

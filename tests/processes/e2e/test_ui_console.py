@@ -87,7 +87,7 @@ def test_every_ui_link_opens_and_every_displayed_command_is_valid_for_each_role(
         parser.parse_strictly(words, Namespace(context=None))
 
 
-def test_header_says_live_only_while_the_page_is_updating(
+def test_web_ui_shows_its_live_indicator_only_while_automatic_updates_are_running(
     cluster: RunningCluster, tmp_path
 ) -> None:
     with open_web_ui(cluster, tmp_path) as (tab, origin):

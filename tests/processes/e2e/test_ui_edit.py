@@ -27,7 +27,10 @@ def cluster() -> Iterator[RunningCluster]:
 def person(
     cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[BrowserUser]:
-    """An admin in a browser. The teardown asserts that no file or URL contains the typed secret."""
+    """A browser in which an admin has opened the web UI.
+
+    The teardown asserts that the secret value entered in the forms leaked into no file or URL.
+    """
     profile = tmp_path_factory.mktemp("browser") / "profile"
     with serve_web_ui(cluster, "--edit") as (command, address), chromium_tab(profile) as tab:
         tab.open(address)
@@ -85,7 +88,7 @@ def test_secret_entered_in_a_web_form_is_delivered_to_a_new_service(
     assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
 
 
-def test_form_search_finds_a_secret_that_the_truncated_list_omits(
+def test_new_service_form_can_search_for_secrets_when_there_are_too_many_to_list(
     cluster: RunningCluster, person: BrowserUser
 ) -> None:
     for name in (*(f"many-{number:02}" for number in range(ROWS)), "wanted"):

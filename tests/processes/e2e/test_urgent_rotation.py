@@ -115,7 +115,7 @@ def test_database_refuses_every_password_that_an_evicted_node_had(server: Server
         assert overlap.admits(overlap.read_password()) is True
 
 
-def test_status_reports_a_pinned_secret_version_known_to_an_evicted_node_until_revoked() -> None:
+def test_status_warns_of_a_compromised_secret_version_while_a_service_is_pinned_to_it() -> None:
     with start_overlap(on_redis) as overlap:
         shell, cluster = overlap.shell, overlap.cluster
         shell.ok(

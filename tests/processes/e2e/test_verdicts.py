@@ -122,7 +122,9 @@ def results(cluster):
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_reported_outcome_of_a_change_matches_the_programs_real_state(results, row):
+def test_command_that_changes_a_secret_or_service_reports_the_true_effect_on_the_program(
+    results, row
+):
     results[row].result()
 
 
@@ -134,7 +136,7 @@ def test_metrics_count_the_same_problems_that_status_reports(cluster):
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
 
 
-def test_service_update_reports_failure_until_the_crashed_exec_process_is_restarted(
+def test_retrying_a_service_update_fails_until_the_crashed_program_is_running_again(
     cluster, request, tmp_path
 ):
     row, update = Row("update", "none", "unchecked"), CHANGES["update"]

@@ -67,7 +67,7 @@ def test_unprivileged_agent_writes_secrets_to_a_premounted_tmpfs_but_not_to_a_di
 
 
 def test_rapid_rotations_of_a_large_secret_do_not_fill_the_tmpfs() -> None:
-    """The agent keeps old files for slow readers only while there is free space."""
+    """The agent keeps replaced files for slow readers, but must drop them when space runs out."""
     with running_cluster(agents=1) as cluster:
         (agent,) = cluster.agents
         cluster.create_secret("large", b"0" * 511_999)

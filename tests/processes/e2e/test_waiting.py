@@ -73,7 +73,9 @@ def test_timed_out_rotate_command_reports_the_unresponsive_node_and_does_not_rol
     )
 
 
-def test_unplaceable_service_times_out_and_is_placed_once_a_node_fits(shell: CommandLine) -> None:
+def test_service_create_times_out_if_no_node_matches_but_the_service_can_be_placed_later(
+    shell: CommandLine,
+):
     error = shell.refused(
         4, "service", "create", "nowhere", "--secret", "credential",
         "--constraint", "node.labels.zone==moon", "--uid", "22002", "--timeout", "1s",

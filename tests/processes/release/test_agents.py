@@ -90,7 +90,7 @@ def _run_as_service(node: AgentProcess, *words: str) -> bytes:
 
 
 @pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[1:]), ids=str)
-def test_a_template_is_rendered_again_at_a_rotation(
+def test_rotating_a_secret_rerenders_the_template_that_uses_it(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
     site, _ = filled_cluster(manager, agent)
@@ -116,10 +116,10 @@ def test_node_and_signed_image_restrictions_on_secrets_are_enforced_across_relea
 
 
 @pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[3:]), ids=str)
-def test_a_rotation_restarts_a_program_with_its_new_environment(
+def test_rotation_restarts_a_program_with_the_new_secret_value_in_its_environment(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    """The manager and the CLI must understand the restart report of an agent of another release."""
+    """A manager and CLI of another release must understand the agent's report of the restart."""
     site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     assert node.read("account", "account.conf") == b"YWRh"
@@ -143,7 +143,10 @@ def test_a_rotation_restarts_a_program_with_its_new_environment(
 
 @pytest.mark.long
 def test_agent_0_1_0_never_writes_unrendered_template() -> None:
-    """The agent keeps the service's existing files, and `service ps` advises an upgrade."""
+    """Agent 0.1.0 cannot render templates, so it must leave the service's files as they are.
+
+    `service ps` then advises upgrading the agent.
+    """
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         site.add_agent(V1)

@@ -46,7 +46,7 @@ def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
 def test_compatibility_script_for_0_2_0_has_no_unintended_command_failures(
     filled_cluster: ClusterFactory,
 ):
-    """A mistyped command would fail on every release, so comparing releases would not reveal it."""
+    """A typo in the script would fail alike on all releases, so comparing them would miss it."""
     _, expected = filled_cluster(V2, V2)
     refused = [result for result in expected[len(read_story(V1)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
@@ -97,7 +97,7 @@ def test_compatibility_script_for_0_5_0_has_no_unintended_command_failures(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_6_0_succeeds_and_prints_a_json_field_named_repair(
+def test_compatibility_script_for_0_6_0_succeeds_and_its_output_includes_repair_advice(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V6, V6)

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.needs_root
 def test_upgrade_keeps_all_data_of_sqlite_store(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
-    """After `upgrade finish`, a release with an older store format must neither serve nor write."""
+    """The test also checks that `upgrade finish` locks out releases with an older store format."""
     site, _ = filled_cluster(earlier, earlier)
     stories = list_releases_up_to(earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
@@ -90,7 +90,9 @@ def _finish_and_shut_out(site: ReleaseCluster, earlier: Release) -> None:
 def test_downgrade_keeps_all_data_if_the_upgrade_was_not_finalised(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
-    """If one release rotates a credential, the other retires the old version when it is due."""
+    """A rotation also survives an upgrade or downgrade: the old credential is still revoked on
+    time.
+    """
     site, _ = filled_cluster(NEW, earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     party = CredentialServer(site.cluster.base)

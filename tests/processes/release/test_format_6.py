@@ -12,7 +12,7 @@ pytestmark = [
 ]
 
 
-def test_expiry_date_of_certificates_issued_before_a_ttl_cut_survives_upgrade_or_downgrade(
+def test_upgraded_or_downgraded_manager_remembers_when_older_long_lived_certificates_expire(
     writer, reader
 ):
     reduce = ("ca", "update", "--service-ttl", "10m")

@@ -63,14 +63,17 @@ def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
         file = node.mount("signalled") / "db"
 
         def start_agent(release):
-            """Start the release's agent, and wait until it has applied an assignment."""
+            """Start the node's agent from `release`, and wait until it has delivered a secret."""
             switch_release(node, release)
             node.start()
             wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
             admin.ok("service", "create", f"after-{release.name[0]}", "--secret", "key")
 
         def rotate(value, count):
-            """Rotate the secret, and expect `count` signals and restarts in total."""
+            """Rotate the secret `db` to `value`, and wait until both test programs have read it.
+
+            By then, one program must have had `count` signals, and the other `count` restarts.
+            """
             cluster.ok("POST", "/v1/secrets/db/versions", value.encode())
             for reader in (signalled, restarted):
                 wait_until(lambda reader=reader: f"{value} same" in reader.text(), "it is read")

@@ -18,7 +18,7 @@ def add_bystander(site: ReleaseCluster) -> None:
 
 
 @pytest.mark.long
-def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
+def test_agent_0_2_0_gets_all_its_secret_files_even_if_their_list_exceeds_one_message() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V2)
@@ -41,7 +41,7 @@ def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
     ids=str,
 )
 def test_large_values_are_delivered_again_after_node_reboot(manager, release) -> None:
-    """A service that is too large for its mount fails without affecting the others."""
+    """One service's secrets are too large for its tmpfs; other services must still get theirs."""
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, manager, manager)
         agent = site.add_agent(release)

@@ -37,7 +37,7 @@ def test_doc_paths_printed_by_releases_exist_or_are_listed_as_moved(release):
     assert [place for place in gone if not any(fnmatch(place, row) for row in listed)] == []
 
 
-def test_comparison_of_responses_across_releases_ignores_only_changed_documentation_paths():
+def test_release_compatibility_check_tolerates_a_changed_documentation_path_in_a_response():
     before = {"advice": ["reserve 1 node; see docs/old.md"]}
     assert not list(
         find_regressions(before, {"advice": ["reserve 1 node; see docs/new.md#section"]})

@@ -141,7 +141,10 @@ def hvac(nodes):
 
 
 def get_closing_headers(release):
-    """Return the HTTP headers that a release requires of clients that fork or read until EOF."""
+    """Return the HTTP headers needed to make the agent of `release` close after each response.
+
+    Clients that fork or read until EOF depend on the connection being closed.
+    """
     return {"Connection": "close"} if release is V3 else {}
 
 
@@ -176,5 +179,7 @@ def test_curl_reads_two_secrets_in_one_command(nodes, release):
 
 
 @pytest.mark.parametrize("release", [V3], ids=str)
-def test_client_that_never_reconnects_works_with_keep_alive_flag(nodes, release):
+def test_http_client_can_read_all_secrets_over_one_connection_if_keep_alive_is_enabled(
+    nodes, release
+):
     nodes.check(release, HTTP_CLIENT + NO_RECONNECTING + IN_ONE_PROCESS, service="kept")

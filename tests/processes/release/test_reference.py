@@ -68,7 +68,7 @@ def offered(request: pytest.FixtureRequest) -> dict[str, dict[InterfaceItem, boo
 
 
 @pytest.mark.parametrize("page", OFFERED)
-def test_no_released_option_is_removed_or_newly_required(
+def test_no_option_of_an_earlier_release_has_been_removed_or_made_mandatory(
     offered: dict[str, dict[InterfaceItem, bool]], page: str
 ) -> None:
     before, now = offered[page], dict(OFFERED[page]())

@@ -24,7 +24,7 @@ def is_sleeping(process):
     return "State:\tS" in Path(f"/proc/{process.pid}/status").read_text()
 
 
-def test_waiting_exec_starts_its_program_after_the_package_is_upgraded(tmp_path):
+def test_exec_command_survives_a_package_upgrade_while_it_waits_for_the_agent(tmp_path):
     release = RELEASED[-1]
     package, output = tmp_path / "strongroom", tmp_path / "output"
     package.symlink_to(release.source / "strongroom")

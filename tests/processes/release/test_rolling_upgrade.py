@@ -107,8 +107,9 @@ def test_upgrade_can_be_finalised_only_when_all_managers_are_upgraded(
 def test_downgraded_manager_refuses_store_with_newer_format(
     site: ReleaseCluster, earlier: Release
 ) -> None:
-    """If it served, the downgraded manager would omit newer fields. The other managers keep
-    serving.
+    """An older manager would omit record fields that it does not know, so it must not serve.
+
+    The cluster must keep working without that manager.
     """
     last = site.cluster.managers[-1]
     last.stop()
@@ -129,7 +130,10 @@ def test_downgraded_manager_refuses_store_with_newer_format(
 
 
 def _use_format_2(site: ReleaseCluster, earlier: Release, stage: str) -> None:
-    """Use features of store format 2 on one manager, and read the result on every manager."""
+    """Create teams, templates and keys through one manager, and check that all managers agree.
+
+    These features need version 2 of the store's data format.
+    """
     admin, cluster = site.admin, site.cluster
     first, (agent,) = cluster.managers[0], cluster.agents
     admin.ok("context", "use", "default", "--manager", first.api)

@@ -7,7 +7,7 @@ from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_service_update_dry_run_changes_nothing_and_undoing_an_update_restores_the_spec(release):
+def test_service_update_can_be_previewed_and_rolled_back_with_a_manager_of_any_release(release):
     with empty_cluster() as cluster:
         admin = ReleaseCluster.initialise(cluster, release, NEW).admin
         admin.ok("secret", "create", "db", "-", stdin=b"one")

@@ -18,7 +18,7 @@ from tests.vectors.data_dirs import VERSIONS, load_known_contents, unpack_data_d
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) -> None:
+def test_manager_can_read_and_write_the_data_directory_of_an_earlier_release(version: str) -> None:
     known = load_known_contents(version)
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
@@ -42,7 +42,10 @@ def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) 
 
 
 def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
-    """0.1.0 did not store the unlock key's public key, so the manager derives it on unlock."""
+    """Release 0.1.0 did not store the public half of the unlock key.
+
+    The current manager must therefore derive that half when it is unlocked.
+    """
     version = "data_dir_v0_1_0"
     known = load_known_contents(version)
     with empty_cluster() as cluster:

@@ -139,7 +139,7 @@ class Disaster:
                 admit(self.admin, agent, self.commands)
 
     def _remove_other_nodes(self) -> None:
-        """Remove the nodes on which the backup and the running agents disagree.
+        """Remove each node that is not both in the backup and currently running.
 
         An agent that joined after the backup is stopped. A node that is in the backup but has no
         running agent is evicted.

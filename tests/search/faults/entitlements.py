@@ -240,8 +240,7 @@ class Timeline:
         return found
 
     def has_receipt(self, node_id: str, file: tuple[str, str, int], revision: int) -> bool:
-        """Return whether, at `revision`, a delivery receipt said that the node might still have
-        `file`.
+        """Return whether the delivery records at `revision` show that the node may have `file`.
 
         `file` is (service id, secret id, version).
         """

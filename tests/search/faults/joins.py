@@ -133,9 +133,9 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
     """Create a secret and a service that uses it only on `node`; return their shared name.
 
-    The test later checks that evicting the node marked this secret as exposed. The workload's
-    secrets cannot show that. They are rotated so often that their exposed versions are retired
-    before the check.
+    The test later checks that evicting the node flagged this secret as compromised. The test's
+    other secrets are unsuitable, because frequent rotations retire their flagged versions before
+    the check.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}

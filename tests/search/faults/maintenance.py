@@ -82,9 +82,10 @@ class Maintenance:
             join_thread(thread, self.failures)
 
     def has_done_each(self) -> bool:
-        """Return whether each admin job in `self.kinds` has succeeded since the faults began.
+        """Return whether each kind of backup or rotation in `self.kinds` has succeeded at least
+        once.
 
-        A job is a backup or a rotation.
+        The initial backup, made before any fault was injected, does not count.
         """
         counts = {**self.done, BACKUP: len(self.backups) - 1}
         return all(counts.get(kind, 0) > 0 for kind in self.kinds)
@@ -158,7 +159,7 @@ class Maintenance:
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
-        """Yield a message if the managers accept the wrong unlock key after its rotations.
+        """Check which of the rotated unlock keys still work, and yield a message on a violation.
 
         Exactly one of the keys in `_keys` must work, and it must be the same on all managers. That
         key must not be older than the last successful rotation. It can be newer, because a command

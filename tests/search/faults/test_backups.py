@@ -63,7 +63,7 @@ def test_restored_cluster_must_deliver_the_secret_value_from_its_backup(mark, is
     assert is_linearizable(history) is is_right
 
 
-def test_checker_reports_secret_files_changed_or_removed_too_early_after_a_restore():
+def test_checker_reports_secret_files_that_change_after_a_restore_without_admin_approval():
     changed = [FileChange(5.0, *PLACE, "b")]
     assert not list(check_held_files(changed, {"n1": 4.0}, set()))
     for admitted_at in ({"n1": 6.0}, {}):
@@ -73,7 +73,7 @@ def test_checker_reports_secret_files_changed_or_removed_too_early_after_a_resto
     assert "no file, and had a value that the backup lacks" in fault
 
 
-def test_checker_reports_missing_or_extra_rows_in_the_list_of_versions_lost_by_a_restore():
+def test_checker_reports_an_incorrect_list_of_secret_versions_lost_in_a_backup_restore():
     def faults(*versions):
         held = [{"node": "n1", "version": version, "services": ["v0"]} for version in versions]
         rows = [{"secret": "s0", "held": held}]

@@ -52,7 +52,7 @@ def test_concurrent_rotations_are_ordered_by_their_version_numbers() -> None:
     assert not is_linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="y")])
 
 
-def test_checker_may_order_a_no_op_write_after_a_concurrent_write() -> None:
+def test_write_repeating_the_current_value_may_be_linearized_after_a_concurrent_write() -> None:
     again = op(2, "assign", 2, 9, "a")
     history = [op(1, "assign", 0, 1, "a"), again, op(3, "assign", 3, 4, "b")]
     assert is_linearizable([*history, op(4, "read", 5, 6, result=0, value="a")])
@@ -120,7 +120,7 @@ def test_reading_a_value_after_its_removal_is_not_linearizable() -> None:
 
 
 @pytest.mark.parametrize("seen", [1, 2])
-def test_write_with_unknown_outcome_may_apply_after_its_start_or_never(seen: int) -> None:
+def test_checker_accepts_a_write_with_unknown_outcome_whether_or_not_it_took_effect(seen: int):
     unknown = op(2, "rotate", 2, FOREVER, "b")
     read = op(3, "read", 4, 5, result=seen, value="ab"[seen - 1])
     assert is_linearizable([CREATED, unknown, read])
@@ -137,7 +137,7 @@ def test_read_after_rollback_must_return_the_previous_value() -> None:
     assert not is_linearizable([*history, op(4, "read", 6, 7, result=3, value="b")])
 
 
-def test_minimised_failing_history_ends_at_the_stale_read_and_omits_other_reads() -> None:
+def test_shrinking_a_non_linearizable_history_keeps_the_stale_read_and_drops_other_reads() -> None:
     chain = [CREATED, *(op(n, "rotate", n * 2, n * 2 + 1, f"v{n}", n) for n in range(2, 40))]
     reads = [
         op(100 + n, "read", n * 2 + 1.2, n * 2 + 1.4, result=n, value=f"v{n}") for n in range(2, 40)

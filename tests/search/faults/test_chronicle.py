@@ -74,7 +74,11 @@ def test_destroyed_encryption_keys_are_recovered_from_logged_etcd_changes() -> N
 
 
 def test_decrypted_history_shows_which_manager_was_elected_and_which_ran_a_background_job() -> None:
-    """A job's manager is identified by its audit chain, even if that began in the same revision."""
+    """A job's audit record belongs to an audit chain, which identifies the manager that ran the
+    job.
+
+    That lookup must work even if the chain and the record were created in the same revision.
+    """
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)
     head = ChainHead(ManagerId("i1"), "b", 0)
@@ -134,9 +138,9 @@ def test_to_plain_converts_records_to_json_compatible_values() -> None:
 
 
 def test_simultaneous_faults_come_from_different_categories() -> None:
-    """Simultaneous faults differ in category, so that healing one cannot heal the other.
+    """If two faults shared a category, such as network faults, healing one could heal the other.
 
-    Some faults need the cluster to respond. Those are never combined with a second fault.
+    A fault that needs a responsive cluster is always injected alone.
     """
     nemesis = Nemesis.__new__(Nemesis)
     nemesis.random = random.Random(1)

@@ -44,7 +44,9 @@ def test_file_check_accepts_versions_delivered_in_rotation_order() -> None:
         (["x"], "a value of s1"),
     ],
 )
-def test_file_check_reports_missing_corrupt_outdated_or_foreign_value(marks: list[str], word: str):
+def test_checker_reports_a_secret_file_that_is_missing_corrupt_stale_or_of_another_secret(
+    marks: list[str], word: str
+):
     assert any(word in fault for fault in check_marks(*marks))
 
 
@@ -162,7 +164,7 @@ def test_checker_reports_a_delivery_that_the_node_never_acknowledged() -> None:
     assert check_receipt() == ["agent-1 said nothing of version 2 of s0 for v0"]
 
 
-def test_delivery_acknowledgement_check_passes_if_the_node_responded_or_left_the_cluster() -> None:
+def test_checker_accepts_a_delivery_if_its_node_reported_the_result_or_left_the_cluster() -> None:
     assert check_receipt(acked=1) == check_receipt(dropped=1) == check_receipt(failed=1) == []
     assert check_receipt("n2") == check_receipt("n3") == []
 

@@ -55,7 +55,7 @@ class FakeRunner:
         (PASSES, PASSES, False),
     ],
 )
-def test_planted_bug_counts_as_found_only_if_a_run_without_it_does_not_fail_likewise(
+def test_planted_bug_counts_as_found_only_if_the_failure_disappears_without_the_bug(
     bug: Run, control: Run, found: bool
 ):
     planned = FakeRunner({("bug", FIRST): bug, ("", FIRST): control})
@@ -65,7 +65,7 @@ def test_planted_bug_counts_as_found_only_if_a_run_without_it_does_not_fail_like
     assert result.to_json()["found"] is found
 
 
-def test_planted_bug_report_prefers_a_violated_guarantee_to_a_convergence_timeout() -> None:
+def test_planted_bug_report_quotes_a_violated_guarantee_rather_than_a_mere_timeout() -> None:
     planned = FakeRunner({("bug", FIRST): PROMISE, ("", FIRST): PASSES})
     result = Trials(planned, "c0ffee1").try_bug("bug", [FIRST])
     assert result.violation == "secret:s0 is not linearizable; so:"
@@ -84,7 +84,7 @@ def test_next_seed_is_tried_if_first_seed_does_not_find_the_planted_bug() -> Non
     assert "--seed 2" in result.options
 
 
-def test_bug_free_control_run_starts_only_after_a_failed_run_and_is_cached() -> None:
+def test_baseline_without_planted_bugs_is_run_only_once_and_only_after_a_failure() -> None:
     names = ("one", "two", "three")
     ends = {(name, FIRST): PROMISE for name in names} | {
         ("", FIRST): PASSES,
@@ -98,14 +98,14 @@ def test_bug_free_control_run_starts_only_after_a_failed_run_and_is_cached() -> 
     assert planned.runs.count(("", FIRST)) == 1
 
 
-def test_violations_are_parsed_from_run_output_and_classified() -> None:
+def test_violations_in_fault_test_output_are_parsed_and_classified_by_severity() -> None:
     printed = "built\n\nVIOLATION a is not linearizable; so:\n  read 1\n\nVIOLATION b's store: no\n"
     assert Run.of(1, printed).violations == ("a is not linearizable; so:", "b's store: no")
     assert classify_violation("m1 is not ready: it waits") is Weight.UNREST
     assert classify_violation("not converged: n1 lacks a file") is Weight.UNREST
 
 
-def test_saving_mutant_results_overwrites_old_results_but_refuses_uncommitted_code(
+def test_results_of_planted_bug_runs_are_saved_only_if_the_tested_code_was_committed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recorded = tmp_path / "mutants.json"

@@ -173,7 +173,7 @@ def test_checker_reports_a_rollback_after_which_the_failed_version_is_still_curr
 EXPOSED = secret(version(1, "active", 1) | {"exposed_at": 5.0}, version(2, "primary"))
 
 
-def test_only_an_operator_may_roll_back_to_a_version_that_an_evicted_node_had() -> None:
+def test_checker_reports_an_automatic_rollback_to_a_secret_version_known_to_an_evicted_node():
     marked = at(6, "secret", "s", EXPOSED)
     back = secret(version(1, "primary") | {"exposed_at": 5.0}, version(2, "retired", 2))
 
@@ -187,7 +187,7 @@ def test_only_an_operator_may_roll_back_to_a_version_that_an_evicted_node_had() 
     assert "returns by itself to version 1" in fault
 
 
-def test_checker_reports_a_rollout_paused_because_a_safe_version_was_treated_as_compromised():
+def test_checker_reports_a_rollout_that_refuses_to_roll_back_to_an_uncompromised_version():
     reason = "that would return to a version that an evicted node had"
     paused = at(7, "rollout", "r", rollout("paused", reason=reason))
     assert check_events(HELD, at(6, "secret", "s", EXPOSED), paused) == []
@@ -252,7 +252,7 @@ def test_checker_accepts_a_node_snapshot_with_exactly_the_assigned_secret_versio
         (7, [2], "1 files are missing"),
     ],
 )
-def test_checker_reports_a_node_snapshot_with_a_premature_retired_or_missing_version(
+def test_checker_reports_a_node_that_was_sent_other_secret_versions_than_it_was_assigned(
     revision: int, versions: list[int], word: str
 ) -> None:
     (fault,) = check_snapshot(revision, *versions)
@@ -271,7 +271,7 @@ def test_checker_reports_a_node_snapshot_with_a_premature_retired_or_missing_ver
         ("snapshot", None, [1], "1 files are missing"),
     ],
 )
-def test_update_sent_to_a_node_may_keep_old_files_only_until_the_new_delivery_is_recorded(
+def test_delta_may_list_an_old_secret_version_only_until_the_new_one_has_a_delivery_record(
     kind: str, issued: Body | None, versions: list[int], word: str
 ) -> None:
     every = [
@@ -288,14 +288,14 @@ def test_update_sent_to_a_node_may_keep_old_files_only_until_the_new_delivery_is
     assert [word in fault for fault in faults] == ([True] if word else [])
 
 
-def test_timeline_predicts_the_versions_in_a_secrets_current_and_previous_value_files() -> None:
+def test_reference_model_predicts_the_sequence_of_versions_in_each_secret_file() -> None:
     every = [*INITIAL_EVENTS, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]
     timeline = Timeline.of(every)
     assert timeline.versions("n2", "web", "db") == [("db", 1), ("db", 2)]
     assert timeline.versions("n2", "web", "db.previous") == [("db", 1)]
 
 
-def test_unretired_secret_version_on_an_evicted_node_must_be_flagged_as_exposed() -> None:
+def test_checker_requires_valid_secrets_sent_to_an_evicted_node_to_be_flagged_compromised() -> None:
     store: dict[str, Any] = {"evicted": ["n2"], "secret_names": {}, "unmarked": [["s", 2]]}
     assert list(check_exposure_marks(store, [("s", 2, "n1"), ("s", 1, "n2")])) == []
     assert len(list(check_exposure_marks(store, [("s", 2, "n2")]))) == 1

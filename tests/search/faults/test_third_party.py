@@ -46,7 +46,9 @@ def find_accepted_operation(base: Path) -> str:
     )
 
 
-def test_fake_rotation_hook_ignores_calls_for_an_operation_after_its_retire_step(tmp_path: Path):
+def test_fake_rotation_hook_ignores_late_calls_once_it_has_revoked_the_old_credential(
+    tmp_path: Path,
+):
     set_up(tmp_path)
     operation = find_accepted_operation(tmp_path)
     assert set(load_hook_calls(tmp_path)[-1].accepted) == {OLD, NEW}
@@ -81,12 +83,12 @@ def build_call(at: float, action: str, *accepted: str, version: int = 2) -> Call
 CALLS = [build_call(1, "prepare", NEW, OLD), build_call(5, "retire", NEW)]
 
 
-def test_credential_check_accepts_credentials_valid_when_issued() -> None:
+def test_checker_accepts_credentials_that_were_valid_when_sent_to_a_node() -> None:
     issued = [Issued(2, 3, OLD), Issued(4, 6, OLD), Issued(6, 7, NEW), Issued(0, 1, OLD)]
     assert list(check_credentials(CALLS, issued, [(2, 1.5)])) == []
 
 
-def test_credential_check_reports_credential_issued_after_its_retirement() -> None:
+def test_checker_reports_a_credential_sent_to_a_node_after_it_was_revoked() -> None:
     (fault,) = check_credentials(CALLS, [Issued(6, 7, OLD)], [])
     assert "was accepted at no moment" in fault
 

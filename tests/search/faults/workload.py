@@ -155,7 +155,9 @@ class Workload:
         self.unresolved.clear()
 
     def quiet_s(self) -> float:
-        """Return the number of seconds since any write in `unresolved` was last sent."""
+        """Return the seconds since the most recent attempt to send a write whose outcome is
+        unknown.
+        """
         now = time.monotonic() - self.began
         return now - max((left.sent_at for left in self.unresolved), default=-math.inf)
 

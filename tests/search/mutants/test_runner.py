@@ -55,7 +55,7 @@ def test_same_seed_draws_same_mutants_and_another_seed_draws_others(mutants, see
     assert drawn != targets.draw(mutants, seed + 1, 100)
 
 
-def test_mutation_run_fails_if_more_than_five_mutants_survive_that_are_not_listed_harmless(
+def test_mutation_testing_fails_if_more_than_five_non_allowlisted_mutants_survive(
     mutants: list[Mutant],
 ) -> None:
     harmless = targets.load_harmless()

@@ -92,11 +92,11 @@ def _judge_required(place: Place, account: str, texts: Mapping[str, str]) -> Ite
 
 
 def _judge_marker(node: Node, place: Place) -> Iterator[Violation]:
-    """Check that the marker file `..incomplete` exists in `place` when a secret file is missing.
+    """Check that the marker file `..incomplete` exists in `place` if a secret file has vanished.
 
-    The marker stops programs from starting. It is compared with the real files, because the model
-    cannot always know whether a file was erased. No marker is needed if the missing file is new,
-    and a failed update could not add it.
+    The marker stops programs from starting. Only files that were once delivered can count as
+    vanished. The check lists the real directory, because the model cannot always know whether a
+    file was erased.
     """
     files = node.catalogue.list_files(place.service)
     names = {path.name for path in place.path.glob("..data/*")}

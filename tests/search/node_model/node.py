@@ -262,7 +262,7 @@ class Node:
     def _add_volume(self, service: str) -> None:
         """Create and mount a volume for `service`, as Docker would.
 
-        All four test accounts count as users of the container.
+        The volume's model assumes that every account in `ACCOUNTS` can reach the volume.
         """
         name, given = f"{service}-volume", _VOLUME_OPTIONS[service]
         options = {"service": service, "socket": "true", "allow-empty": "true", "wait": "0"}
