@@ -89,7 +89,7 @@ def _remove_services(testbed: Testbed, fleet: SpreadFleet, names: list[str]) -> 
 def _time_rotations(
     testbed: Testbed, threads: ThreadPoolExecutor, placed: Future[float], ended: threading.Event
 ) -> list[float]:
-    """Rotate secrets until `placed` is done; return the milliseconds that each took to arrive."""
+    """Rotate secrets until task placement (`placed`) ends; return each delivery's latency in ms."""
     each = threads.map(
         partial(_rotate_on_schedule, testbed, placed, ended, time.monotonic()),
         range(SMALL_SERVICES),

@@ -84,7 +84,10 @@ def main() -> int:
 
 
 def measure_agent_in_container() -> dict[str, boot.BootTimes]:
-    """Time boots with the agent in a container, with and without Docker's plugin spec file."""
+    """Time Docker's start after power cuts, with the agent in a container.
+
+    The measurement is repeated without the file that registers the volume plugin with Docker.
+    """
     what = "volumes, agent in a container"
     found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
     ok(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")

@@ -87,7 +87,11 @@ def time_delivery(
 
 
 def time_deliveries(testbed: Testbed, count: int) -> list[Delivery]:
-    """Time `count` rotations, sent to each manager in turn, as only one serves the agent."""
+    """Time `count` rotations until the new value is in the service's file.
+
+    The requests go to each manager in turn, because the latency may depend on whether the agent is
+    connected to that manager.
+    """
     operators = [AdminConnection(testbed, endpoint) for endpoint in testbed.endpoints]
     done = [
         time_delivery(operators[at % len(operators)], testbed.read_secret_file)

@@ -23,7 +23,7 @@ ELECTION: Final = "election timeout"
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """A measured operation, and the unavoidable steps that make up its minimum time, or floor."""
+    """A benchmarked operation, and the unavoidable steps that determine its least possible time."""
 
     row: str
     needs: Mapping[str, int]

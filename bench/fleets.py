@@ -82,7 +82,7 @@ def wait_for_files(agents: SpreadFleet, count: int) -> None:
 
 
 def _rotate(operator: AdminConnection) -> tuple[float, int]:
-    """Rotate the secret; return the monotonic time of the request, and the new version."""
+    """Rotate the benchmark's secret; return the request's start time and the new version number."""
     operator.reconnect_if_idle()
     started = time.monotonic()
     operator.send("POST", f"/v1/secrets/{SECRET}/versions", os.urandom(VALUE_BYTES))

@@ -62,7 +62,10 @@ def show_row(state: str, medians: Medians, reference: Medians) -> None:
 
 
 def show_table() -> None:
-    """Print Docker's command times for each cluster state. This needs a fresh Docker daemon."""
+    """Print how long Docker commands take while Strongroom is running, locked, stopped and so on.
+
+    The baseline needs a Docker daemon on which Strongroom was never installed.
+    """
     prepare_user()
     # Docker starts this container in every state, as it would a user's other projects.
     run_in_cluster_dir(

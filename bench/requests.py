@@ -154,10 +154,10 @@ def fetch_raft_term(manager: ManagerProcess) -> int:
 
 
 def measure_issues(testbed: Testbed) -> Row:
-    """Measure the rate of `POST /v1/issue`, with which a node fetches a secret of 1 KB.
+    """Measure how many times per second a node can fetch a 1 KB secret with `POST /v1/issue`.
 
-    Only the first request writes a record of the delivery. Every further request needs a quorum
-    read.
+    The manager records the delivery only once, so each timed request costs a quorum read but no
+    write.
     """
     node = Credential.load_from_node(testbed.agent.data_dir)
     body = json.dumps(IssueCaller(parse_node_id(node)).build_request(SERVICE, SECRET)).encode()

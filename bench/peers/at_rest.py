@@ -59,7 +59,7 @@ def start_small_clusters() -> Iterator[tuple[Side, Side]]:
 def measure_idle_systems(
     ours: Side, on_sqlite: Side, peers: Sequence[Side], *, full: bool
 ) -> list[Row]:
-    """Measure the memory of the idle systems, and with `full` also their disk writes."""
+    """Measure the idle memory of Strongroom and its competitors; with `full`, also disk writes."""
     if not full:
         return [*_measure_memory(ours, on_sqlite, peers), Row.too_short(WRITES)]
     servers = {side.name: side.processes()[SERVER] for side in (ours, on_sqlite, *peers)}

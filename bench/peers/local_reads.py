@@ -149,7 +149,7 @@ def _describe_cost(samples: Sequence[Sample]) -> str:
 
 @contextlib.contextmanager
 def _start_agent(value: str) -> Iterator[list[Server]]:
-    """Yield two sockets of one agent: with its defaults, and with `--keep-alive`."""
+    """Start an agent; yield two sockets that serve `value`, without and with HTTP keep-alive."""
     note = "by the caller's uid; the delivery to the node is audited, a read is not"
     with running_cluster() as cluster:
         agent = cluster.add_agent(flags=("--keep-alive", KEEP_ALIVE_SERVICE))

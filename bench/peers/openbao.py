@@ -337,7 +337,7 @@ class OpenBaoSide:
 
 
 class DefaultTimingSide:
-    """Measures OpenBao's failover with its default raft timing, which affects nothing else."""
+    """OpenBao with its default Raft timeouts, for which only the failover time is measured."""
 
     name: Final = OPENBAO_BY_DEFAULT
     notes: Final[Mapping[Work, str]] = {
@@ -379,7 +379,7 @@ def _start_agent(bao: Bao, memory: Path, render_s: int) -> Path:
 
 
 def configure_supervisors(bao: Bao, *programs: Sequence[str]) -> Iterator[list[str]]:
-    """Yield a `bao agent` command per program, which passes it the secret in its environment.
+    """For each program, yield a `bao agent` command that runs it with a secret in its environment.
 
     The agents log in by AppRole, because OpenBao's guide to supervising processes advises against a
     token file.

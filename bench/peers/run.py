@@ -129,7 +129,7 @@ def _compare_commands(*, full: bool) -> list[Row]:
 
 
 def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> Samples:
-    """Measure every operation on each system in turn. A different system begins each round."""
+    """Benchmark every operation on each system in `sides`, varying which system goes first."""
     samples: Samples = defaultdict(list)
     # Time the listing first, because secrets that are created later would lengthen the list.
     turns = [(Work.LIST, turn) for turn in range(rounds)]

@@ -22,7 +22,7 @@ ROUNDS: Final = 3
 
 
 def measure_health_checks(extent: Extent) -> Iterator[Row]:
-    """Measure the processor cost of health checks in this checkout and in release 0.4.0 at once."""
+    """Compare the processor cost of health checks in this checkout and in release 0.4.0."""
     with start_testbeds("sqlite") as sides, contextlib.ExitStack() as programs:
         # Alternate the releases, so that neither finds its programs earlier in /proc.
         for uid, (service, testbed) in enumerate(itertools.product(CHECKS, sides), UID + 1):

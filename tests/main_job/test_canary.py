@@ -76,7 +76,7 @@ def find_proc_files_with(needles: set[bytes], names: tuple[str, ...]) -> list[st
 
 @dataclass
 class Canaries:
-    """The canary values and keys to search for, their cluster, and its error responses."""
+    """The secret values and keys that leak tests search for, and the cluster that has them."""
 
     cluster: RunningCluster
     values: list[bytes]
@@ -325,8 +325,8 @@ def test_admin_get_requests_return_no_secret_value_or_key(canaries: Canaries) ->
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-21")
 @pytest.mark.needs_root
-def test_daemons_lock_their_memory_and_mounts_use_noswap(canaries: Canaries) -> None:
-    """Test machines have no swap to search for secrets, so this checks the settings instead."""
+def test_daemon_memory_and_secret_mounts_are_protected_from_swapping(canaries: Canaries) -> None:
+    """Test machines have no swap to search, so this checks memory locks and `noswap` mounts."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as control:
         assert read_locked_kb(control.pid) == 0, "the control: a plain process locks nothing"
         for process in canaries.list_processes():

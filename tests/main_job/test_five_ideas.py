@@ -58,7 +58,7 @@ def run(tmp_path_factory):
     return done.stdout, trace.read_text().splitlines()
 
 
-def test_five_ideas_example_prints_the_expected_output(run):
+def test_five_ideas_example_script_prints_its_reference_output(run):
     printed, _ = run
     last = WITH_ROOT if can_mount() else WITHOUT_ROOT
     assert re.sub(r"node/\w+", "node/ID", printed) == OUTPUT + last

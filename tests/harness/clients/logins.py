@@ -97,7 +97,10 @@ def _write_hook_file(directory, account):
 
 @contextmanager
 def login_trial(programs, hook_types):
-    """Start databases and managers with rotation hooks; yield a `LoginTrial` that has no nodes."""
+    """Start databases, and three managers that can rotate their passwords; yield a `LoginTrial`.
+
+    The cluster has no nodes yet.
+    """
     with ExitStack() as stack:
         accounts = []
         for hook_type in hook_types:
@@ -201,7 +204,11 @@ class LoginTrial:
         self._await_logins()
 
     def _kill_manager_at_delivery(self, before):
-        """Kill the manager that runs rotation hooks, once the last account's password arrives."""
+        """Kill the manager that runs the password rotations, as soon as a new password is
+        delivered.
+
+        `before` has each account's old password. Only the last account's secret file is watched.
+        """
         last = self.accounts[-1]
         wait_until(lambda: self.files[last].read_text() != before[last], "a new file", _TIMEOUT_S)
 

@@ -59,9 +59,10 @@ def build_dropped_receipt(
 
 
 def age_cluster(cluster: RunningCluster, receipts: Iterable[ReceiptRecord], links: int) -> None:
-    """Stop the only manager, add delivery receipts and about `links` audit records, and restart it.
+    """Add old delivery records and about `links` audit records to a single manager's store.
 
-    Each secret's next version number is raised above the versions that the receipts mention.
+    The manager is stopped meanwhile. Each secret's version counter is raised, so that new versions
+    do not reuse a number in `receipts`.
     """
     (manager,) = cluster.managers
     manager.stop()

@@ -19,9 +19,10 @@ def create_service(
 
 
 def create_wide(cluster: RunningCluster, count: int) -> list[str]:
-    """Create `count` services whose description for a node is 180 KB each; return their names.
+    """Create `count` services with very large definitions, and return their names.
 
-    Each service has 32 templates, which insert the secret `wide` under 32 long file names.
+    A node receives 180 KB for each service, because each has 32 templates that refer to 32 long
+    file names.
     """
     cluster.create_secret("wide", b"x")
     text = "".join(f'{{{{ secret "{target}" }}}}' for target in TARGETS)
@@ -70,7 +71,7 @@ def await_file(agent: AgentProcess, service: str, target: str, content: bytes) -
 
 
 def rotate_bystander(cluster: RunningCluster, agent: AgentProcess, value: bytes) -> None:
-    """Check that the unrelated service `pay` still receives a rotation of its secret `key`."""
+    """Rotate the secret `key`, and wait until the service `pay` has the new value."""
     cluster.ok("POST", "/v1/secrets/key/versions", value)
     await_file(agent, "pay", "key", value)
 

@@ -99,7 +99,7 @@ class Credential:
 
 @functools.lru_cache(64)
 def _get_tls_context(credential: Credential) -> ssl.SSLContext:
-    """Return a credential's cached TLS context: creating one takes as long as a request."""
+    """Return a credential's TLS context, which is cached because creating one is slow."""
     return credential.context()
 
 

@@ -106,8 +106,9 @@ class RevertScenario:
         return bool(self.shell.json("node", "inspect", node)["waits_for_admission"])
 
     def wait_for_claim(self, evidence: str) -> str:
-        """Wait until node n1 reports secret versions that the store lost; return `status`'s
-        warnings.
+        """Wait until node n1 reports having secret versions that the reverted store lacks.
+
+        Returns the warnings of `strongroom status`, which must mention `evidence`.
         """
         wait_until(self.lost, "the node reports its files")
         findings = self.findings()
@@ -116,7 +117,7 @@ class RevertScenario:
         return findings
 
     def store_lost_secrets(self) -> None:
-        """Store the lost secrets again as the manual advises; check that `status` stops warning."""
+        """Store the secrets that reverting the snapshot lost; check that `status` stops warning."""
         wait_until(lambda: self.lost().keys() == {"db", "key"}, "the admitted node has reported")
         assert self.files() == (b"lost", b"only copy")
         self.type("secret rotate db - --detach", b"newest")

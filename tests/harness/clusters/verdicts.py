@@ -127,7 +127,10 @@ class ChangeTrial:
         raise NotImplementedError
 
     def ask_program(self):
-        """Return the secret value in use (`OLD` or `NEW`), or "crashed", or "ill" if unhealthy."""
+        """Return which secret value the service's program uses: `OLD` or `NEW`.
+
+        Returns "crashed" instead if the program has crashed, or "ill" if it is unhealthy.
+        """
         raise NotImplementedError
 
     def invalidate_certificate(self):

@@ -22,7 +22,10 @@ def _create_uninitialised(kind: type):
 
 
 def build_applications(cases: UseCases, **given) -> Applications:
-    """Build a manager's HTTP applications, with stubs for all parts but `cases` and `given`."""
+    """Build a manager's HTTP applications around its business logic, `cases`.
+
+    All other dependencies are stubs, unless they are passed as keyword arguments.
+    """
     parts = {field.name: Mock() for field in fields(Applications)} | {
         "cases": cases,
         "monitor": FEATURES.monitor(Mock(), lambda: State.SERVING, lambda: (True, "")),

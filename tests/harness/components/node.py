@@ -32,9 +32,7 @@ class InMemoryLocalApi(LocalApi):
         self.values = values
 
     def explain_refusal(self, service):
-        """Return no refusal reason: this fake has no image signing policy that could refuse a
-        service.
-        """
+        """Return "", because this fake never withholds secrets over an image signing policy."""
         return ""
 
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:

@@ -167,7 +167,7 @@ def build_node_record(node_id: str, **fields: object) -> NodeRecord:
 
 
 def build_secret_record(secret_id: str, *numbers: int) -> SecretRecord:
-    """Return a secret's record with these version numbers; the last version is primary."""
+    """Return a secret's store record with these version numbers; the last one is current."""
     states = [VersionState.ACTIVE] * (len(numbers) - 1) + [VersionState.PRIMARY]
     versions = tuple(
         SecretVersion(VersionNumber(number), state, 1, 0.0, "test")

@@ -49,7 +49,10 @@ def lab(images: None) -> ContainerLab:
 
 @pytest.fixture(scope="module")
 def without_lab() -> None:
-    """Remove the lab's compose project to free its name. Tests that use `lab` run earlier."""
+    """Remove the training lab's containers and volumes, to free its compose project name.
+
+    This is safe because the tests that need the `lab` fixture run earlier.
+    """
     words = ("down", "--volumes", "--remove-orphans", "--timeout", "0")
     Engine(os.environ, REPOSITORY).run("docker-compose", *words)
 

@@ -26,9 +26,10 @@ DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
 
 @functools.cache
 def unpack_release(release: str) -> Path:
-    """Unpack a release's source under the current checkout's directory name; return its path.
+    """Unpack an earlier release's source code, and return its directory.
 
-    The equal directory name gives both the same compose project name.
+    The directory has the same name as the current checkout, so that docker compose treats both as
+    one project.
     """
     tree = LAB.with_name(f"release-{release}") / LAB.name
     shutil.rmtree(tree, ignore_errors=True)

@@ -125,7 +125,7 @@ class Shop:
             raise
 
     def measure_recovery(self, event: Callable[[], object]) -> float:
-        """Return the seconds from the start of an event until a new client has logged in."""
+        """Call `event`, and return the seconds until a restarted client logs in to PostgreSQL."""
         earlier, begun = {login.run for login in _read_logins()}, time.monotonic()
         event()
         wait_until(

@@ -18,9 +18,10 @@ def list_findings(shell, code):
 
 
 class Advice:
-    """Waits until `status` reports the problem `code`, and collects the commands that it suggests.
+    """The commands that `strongroom status` suggests for the problem with the identifier `code`.
 
-    `on` is the manager whose admin socket the commands use.
+    The constructor waits until that problem is reported. Commands that need an admin socket use
+    that of the manager `on`.
     """
 
     def __init__(self, shell, code, on=None):

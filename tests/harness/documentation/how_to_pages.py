@@ -131,7 +131,7 @@ def read_page_commands(place: str) -> list[str]:
 
 
 def find_covering_test(place: str, command: str) -> str:
-    """Return the path of the separate test or script that runs a documented command, or ""."""
+    """Return the file that tests a documented command, or "" if test_how_tos.py must run it."""
     for start, test in MACHINE_ONLY.items():
         if command.startswith(start):
             return test

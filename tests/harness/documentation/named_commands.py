@@ -41,7 +41,10 @@ _ORDER = re.compile(r"\b(?:run|type|use)\s+$", re.IGNORECASE)
 
 
 class MentionedCommand(NamedTuple):
-    """A command that a file mentions. If `is_to_type`, it must have all required arguments."""
+    """A Strongroom command that a file mentions.
+
+    `is_to_type` means that users should run it as written, so it must have all required arguments.
+    """
 
     place: str
     words: tuple[str, ...]

@@ -46,7 +46,7 @@ class DrivenLoop(asyncio.SelectorEventLoop):
         return driven
 
     def _is_paused(self, task: asyncio.Task[Any]) -> bool:
-        """Return whether a named task sleeps, or waits for an event with a timeout."""
+        """Return whether an asyncio task is waiting for a timer. Unnamed tasks never count."""
         if task.done() or task.get_name().startswith("Task-"):
             return False
         handle, _ = self._timers[task]

@@ -27,7 +27,7 @@ class RecordedCall:
 
 @dataclass
 class CredentialIssuer(HookDirectory):
-    """Fakes a directory with one rotation hook that records calls and tracks valid credentials."""
+    """A fake `HookDirectory` with one rotation hook, which tracks calls and valid credentials."""
 
     accepted: set[bytes] = field(default_factory=set)
     calls: list[RecordedCall] = field(default_factory=list)
@@ -73,9 +73,7 @@ class CredentialIssuer(HookDirectory):
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Simulate `strongroom hook test` without recording a call; fail if configured to refuse
-        it.
-        """
+        """Simulate a rotation hook's self-test, which fails if that action is in `self.refuses`."""
         self.check(name)
         if HookAction.TEST in self.refuses:
             raise HookFailed(f"no right for {secret}")

@@ -103,7 +103,10 @@ class BootedMachine:
         self._network.address = address
 
     def set_calendar(self, days: int) -> None:
-        """Shift the date of Strongroom's programs by `days`. Call it once before they start."""
+        """Shift the date that Strongroom's programs see on this machine by `days`.
+
+        The first call installs libfaketime, so it must come before the programs start.
+        """
         (self.disk / "etc/calendar.new").write_text(f"{days:+}d\n")
         (self.disk / "etc/calendar.new").replace(self.disk / "etc/calendar")
         settings = self.disk / "etc" / Path("/usr/bin/python3").resolve().name

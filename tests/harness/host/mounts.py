@@ -84,7 +84,7 @@ def file_lease(path: Path) -> Iterator[BinaryIO]:
 
 
 def release_lease(file: BinaryIO) -> None:
-    """Release a file lease. Raises if the kernel already broke it for a blocked `open`."""
+    """Release a Linux file lease (F_SETLEASE). Raises if the kernel has already revoked it."""
     fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
 
 

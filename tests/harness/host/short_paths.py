@@ -21,9 +21,9 @@ def replace_long_tmpdir() -> None:
 
 
 def create_base_directory() -> str:
-    """Return a new parent for `tmp_path`, of the same length on every machine.
+    """Create a parent directory for `tmp_path`, whose path is equally long on every machine.
 
-    A socket that fits for a test's author therefore fits for everybody.
+    Unix socket paths have a length limit, so a test could otherwise pass on only some machines.
     """
     prefix = "pytest-".ljust(_PREFIX_BYTES - len(tempfile.gettempdir()), "_")
     return tempfile.mkdtemp(prefix=prefix)

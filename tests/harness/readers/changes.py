@@ -77,7 +77,10 @@ class Service:
             self.mount.drop_superseded()
 
     def serve(self) -> None:
-        """Read the files as the agent does, which sets the atime that chokidar checks."""
+        """Read the service's secret files, as the agent does when it serves them.
+
+        Reading updates their access time, which affects the file-watching library chokidar.
+        """
         for target in self._watched:
             self.mount.read(target)
 
@@ -102,9 +105,7 @@ class Node:
         self._tick()
 
     def change_all(self, schedule: str) -> list[Miss]:
-        """Change each service's files once; return the watchers that lack the new value seconds
-        later.
-        """
+        """Change each service's secret files once; return the changes that file watchers missed."""
         with apply_schedule(schedule, self._draws):
             for service in self._services:
                 service.change(self._draws.choice(CHANGES[service.kind]))
@@ -173,7 +174,7 @@ def find_misses(
 
 
 def count_faults(misses: Sequence[Miss]) -> dict[Miss, int]:
-    """Count the changes that file watchers missed, except for limitations of every release."""
+    """Count the changes that file watchers missed, ignoring known limitations of those watchers."""
     return dict(Counter(miss for miss in misses if not _is_known_limit(miss)))
 
 

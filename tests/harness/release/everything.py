@@ -92,9 +92,9 @@ def _parse_output(query: str, text: str) -> object:
 def _select_stable_rollouts(rollouts: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the rollouts in a form that does not change with time, so they can be compared.
 
-    Unfinished rollouts get an elapsed time of zero. Finished ones are omitted if the manager's next
-    clean-up, which keeps only the latest, may delete them. That includes ties at the cut-off,
-    because times are rounded.
+    Unfinished rollouts get an elapsed time of zero. The manager keeps only the newest finished
+    rollouts, so older ones are omitted. Finish times are rounded, so those that tie with the oldest
+    kept rollout are omitted too.
     """
     ends = sorted(row["finished_at"] for row in rollouts if row["finished_at"])
     last_place = ends[-MAX_FINISHED_ROLLOUTS] if len(ends) >= MAX_FINISHED_ROLLOUTS else ""

@@ -30,7 +30,7 @@ elif call["action"] != "test":
 
 @dataclass(frozen=True, slots=True)
 class CredentialServer:
-    """A rotation hook named `party`, which tracks the valid credentials as files in `base`."""
+    """A fake external server and its rotation hook, which keep valid credentials in files."""
 
     base: Path
 

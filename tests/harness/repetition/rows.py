@@ -5,7 +5,10 @@ from dataclasses import KW_ONLY, dataclass
 
 @dataclass(frozen=True)
 class Row:
-    """A command to run twice, without `strongroom`. Placeholders such as `{name}` are filled in."""
+    """A test case: the arguments of a `strongroom` command that is run twice.
+
+    `line` may contain placeholders such as `{name}`.
+    """
 
     line: str
     _: KW_ONLY

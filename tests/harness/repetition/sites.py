@@ -27,7 +27,10 @@ The current generation is still compared, through its symlinks.
 
 
 class ObservedCluster:
-    """A cluster of real processes whose state can be compared; `values` fills in placeholders."""
+    """A real cluster whose records and files can be compared before and after a command.
+
+    `values` has the text for placeholders such as `{join}` in command lines.
+    """
 
     shell_type = CommandLine
 

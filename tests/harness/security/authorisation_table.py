@@ -35,8 +35,9 @@ RED = {"Labels": {"team": "red"}}
 class Row:
     """An API route, a sample request, and the callers that may send it.
 
-    `{caller}` in the request expands to the name of an allowed caller. For a forbidden caller it
-    expands to `admin`, so that the refusal cannot be due to a missing object.
+    The request may have `{caller}` in an object's name, so that each allowed caller acts on a
+    separate object. Forbidden callers are tried on the admin's object, so that a refusal cannot be
+    due to a missing object.
     """
 
     method: str

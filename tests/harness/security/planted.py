@@ -46,7 +46,10 @@ def find_stale_replacements(replacements: Iterable[Replacement], source: Path = 
 
 
 def _find_undefined_names(source: str) -> set[str]:
-    """Return the undefined globals in `source`, which would fail a test for the wrong reason."""
+    """Return the global names that `source` uses but never defines.
+
+    A deliberately planted bug must add none, or tests would fail merely with a NameError.
+    """
     tables = [module := symtable.symtable(source, "planted", "exec")]
     for table in tables:
         tables += table.get_children()

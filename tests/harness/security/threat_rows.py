@@ -67,7 +67,10 @@ def find_threat_marks(tests: Path) -> dict[str, set[str]]:
 
 
 def parse_modules_containing(word: str, tests: Path) -> Iterator[tuple[Path, ast.Module]]:
-    """Yield the test modules that contain a word; to parse all of them takes seconds."""
+    """Yield the path and syntax tree of each test module that contains `word`.
+
+    Filtering first saves seconds of parsing.
+    """
     for path in sorted(tests.rglob("test_*.py")):
         if word in (text := path.read_text()):
             yield path, ast.parse(text, str(path))

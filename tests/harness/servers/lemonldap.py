@@ -29,7 +29,10 @@ CLIENTS = {
 
 @contextmanager
 def run_lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]:
-    """Run LemonLDAP::NG, or skip the test. Its `ca_file` has the intermediate CA but no root."""
+    """Run the identity provider LemonLDAP::NG, or skip the test if it is not installed.
+
+    The yielded provider's `ca_file` contains only an intermediate CA, without its root CA.
+    """
     plackup = shutil.which("plackup")
     if plackup is None or not PORTAL.exists():
         pytest.skip("no LemonLDAP::NG: run tools/install_test_packages.sh")

@@ -30,7 +30,7 @@ class HookedCluster:
         self.cluster.members.loop.run_until_complete(asyncio.sleep(seconds))
 
     def skip(self, seconds):
-        """Move the date forward, then wait long enough for a rotation, even a failing one."""
+        """Advance the date by `seconds`, and wait for any due secret rotation to finish or fail."""
         self.cluster.members.clock.move_calendar(seconds)
         self.wait(120)
 

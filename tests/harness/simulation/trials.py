@@ -65,7 +65,10 @@ class SimulatedTrial(ChangeTrial):
 
 @pytest.fixture
 def prepare(monkeypatch):
-    """A function that sets up a `SimulatedTrial` from a description, "CHANGE TROUBLE CHECK"."""
+    """Yield a function that sets up a `SimulatedTrial` from a short text.
+
+    The text's words name a change to a service, a failure to inject, and a kind of health check.
+    """
     with contextlib.ExitStack() as stack:
 
         def prepare_row(text, managers=1):

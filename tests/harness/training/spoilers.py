@@ -12,7 +12,7 @@ def extract_words(text: str) -> str:
 
 
 def list_spoilers(task: Task) -> list[str]:
-    """Return the words of the solution, and of each part of the debrief."""
+    """Return the texts that give away a lab exercise: its solution, lesson and debriefing."""
     debrief = load_debrief(task.name)
     return [
         extract_words(text) for text in (task.solution, task.lesson, *debrief.sections.values())

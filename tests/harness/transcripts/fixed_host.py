@@ -18,7 +18,10 @@ ENVIRONMENT = {"TZ": "UTC", "COLUMNS": "100", "LINES": "40", "PATH": "/nonexiste
 
 @contextlib.contextmanager
 def fix_host() -> Iterator[None]:
-    """Make time zone, host name, swap, disk space and randomness constant; hide a real manager."""
+    """Make the time zone, host name, swap, disk space and randomness the same on every machine.
+
+    If a real manager is installed on this machine, commands do not find it.
+    """
     ports = iter(sorted(find_free_ports(21)))
     replacements = {
         "socket.gethostname": lambda: "n1",

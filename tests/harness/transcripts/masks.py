@@ -58,7 +58,10 @@ def _move_padding_to_end(cell: re.Match[str]) -> str:
 
 
 def _shift_times(text: str) -> str:
-    """Shift ISO timestamps, and the Unix time with which a store's revision begins."""
+    """Shift the times in `text`, as if the cluster had started at `SHOWN_START`.
+
+    This covers ISO timestamps, and the Unix time that is part of a store revision.
+    """
 
     def shift_timestamp(found: re.Match[str]) -> str:
         return (datetime.fromisoformat(found[0]) + timedelta(seconds=_SHIFT_S)).isoformat()

@@ -23,10 +23,10 @@ __all__ = ["config", "key", "shared", "victim"]  # fixtures
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-61")]
 
 
-async def test_legacy_service_with_uid_of_local_account_runs_no_commands(
+async def test_agent_runs_no_commands_for_a_legacy_service_with_the_uid_of_a_host_user(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """Older managers accepted any uid, so such services may exist. They still get their secrets."""
+    """Older managers let services take a host user's uid. Those services still get secrets."""
     stolen_copy = shared / "took"
     uid, gid = victim.pw_uid, victim.pw_gid
     async with run_agent_with(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:

@@ -39,7 +39,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def call_as(uid: int, path: Path) -> subprocess.CompletedProcess[str]:
-    """Call the admin socket as some user of the manager's machine."""
+    """Send a request to the manager's admin socket at `path`, as the Unix user `uid`."""
     identity = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
     command = [*identity, "/usr/bin/python3", "-I", "-c", CALL, str(path)]
     return subprocess.run(command, capture_output=True, text=True, check=False)

@@ -244,7 +244,10 @@ def test_deployer_cannot_list_or_detect_objects_of_another_team(stage: ClusterWi
 def test_request_id_cannot_be_reused_by_another_caller_or_with_another_body(
     stage: ClusterWithCallers,
 ):
-    """Otherwise a caller could read another's cached response, or silently lose a write."""
+    """Managers recognise a retry by its request id, and return the cached response.
+
+    A reused id could therefore reveal another caller's response, or silently drop a write.
+    """
     header = {"strongroom-request-id": format_id(Entropy().token(16))}
     path = "/v1/secrets?name=once&label=team=red"
     first = stage.cluster.call("POST", path, b"one", headers=header)

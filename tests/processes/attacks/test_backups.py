@@ -162,10 +162,10 @@ async def test_backup_forged_with_public_recovery_key_is_refused(
 
 @pytest.mark.threat("T-96")
 @pytest.mark.control("T-96", without="cluster/features/backup_schedule/schedule.py::find_program")
-async def test_world_writable_backup_program_is_not_run(
+async def test_manager_refuses_to_run_a_world_writable_backup_upload_program(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The program would run as the manager's user, with access to the store."""
+    """Any local user could edit the program, and so gain the manager's access to the store."""
     program, ran = lab.directory / "store-it", lab.directory / "ran"
     program.write_text(f"#!/bin/sh\nenv > {ran}\nls /proc/self/fd >> {ran}\n")
     path = await lab.create()
@@ -179,7 +179,7 @@ async def test_world_writable_backup_program_is_not_run(
 
 
 @pytest.mark.threat("T-96")
-async def test_external_backup_program_sees_neither_plaintext_nor_managers_environment(
+async def test_backup_upload_program_gets_no_plaintext_and_inherits_no_environment(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CANARY", CANARY)
@@ -193,8 +193,8 @@ async def test_external_backup_program_sees_neither_plaintext_nor_managers_envir
     assert CANARY.encode() not in content
 
 
-async def test_invalid_public_recovery_key_is_refused(lab: BackupLab) -> None:
-    """An all-zero X25519 key has low order, so no backup could be encrypted for it."""
+async def test_invalid_public_key_is_refused_as_a_backup_recovery_key(lab: BackupLab) -> None:
+    """No backup could be encrypted with an X25519 public key that is too short or all zeros."""
     for public_key in (bytes(32), b"short"):
         with pytest.raises(InvalidRequest):
             await lab.recovery_keys.create(

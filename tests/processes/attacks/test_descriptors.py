@@ -42,7 +42,7 @@ def send_and_disconnect(path: Path, sent: bytes, *, listens: bool) -> None:
 
 @pytest.mark.threat("T-46")
 @pytest.mark.parametrize("peers", [None, frozenset({0}), frozenset({4_294_967_000})])
-async def test_local_socket_leaks_no_descriptor_after_any_request(
+async def test_agent_socket_leaks_no_file_descriptor_on_valid_or_malformed_requests(
     tmp_path: Path, peers: frozenset[int] | None
 ) -> None:
     path = tmp_path / "s"

@@ -143,13 +143,12 @@ SECRET_BEARING = (wire.Lease, wire.Values, wire.Snapshot, wire.Delta, wire.Certi
 
 
 @pytest.mark.threat("T-09")
-def test_manager_without_quorum_issues_no_secret_lease_or_certificate(
+def test_manager_without_quorum_gives_nodes_no_secrets_leases_or_certificates(
     majority: RunningCluster,
 ) -> None:
-    """A manager that is cut off cannot know whether a node was removed, so it must refuse the node.
+    """A manager without a quorum cannot know whether a node was removed, so it must refuse it.
 
-    This is checked before and after a removal. In between, the manager has a quorum and serves the
-    node, which proves that the requests are valid.
+    To prove that the node's requests are valid, the test also sends them while there is a quorum.
     """
     cluster = majority
     minority, *others = cluster.managers

@@ -39,7 +39,7 @@ def node(cluster: RunningCluster) -> Credential:
     return Credential.load_from_node(cluster.agents[0].data_dir)
 
 
-def test_session_messages_contain_no_plaintext_value(
+def test_messages_from_manager_to_agent_contain_no_plaintext_secret_value(
     cluster: RunningCluster, node: Credential
 ) -> None:
     session = RawSession(cluster.managers[0], node)
@@ -106,7 +106,7 @@ def swap_ciphertexts(_manager: TamperingManager, _link: int, message: wire.Value
 
 
 def swap_names(_manager: TamperingManager, _link: int, message: wire.Values) -> wire.Values:
-    """Swap the names of the two values, and leave each ciphertext in its position."""
+    """Swap the ids of the two encrypted secret values in `message`, so that each is mislabelled."""
     first, second = message.values
     swapped = (
         msgspec.structs.replace(second, sealed=first.sealed),
@@ -148,7 +148,7 @@ async def manager(bend: Tampering) -> AsyncIterator[TlsPeer]:
     "bend",
     [swap_ciphertexts, swap_names, seal_for_another_node, seal_for_another_session, seal_correctly],
 )
-async def test_agent_mounts_no_swapped_or_replayed_value(
+async def test_agent_rejects_secret_values_that_were_swapped_or_replayed_in_transit(
     config: AgentConfig, manager: TlsPeer, bend: Tampering
 ) -> None:
     enrol_agent(config, manager)

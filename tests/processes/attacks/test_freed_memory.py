@@ -61,7 +61,7 @@ def read_freed_pages(root: Path, drop: Drop) -> bytes:
 
 
 @pytest.mark.parametrize("drop", DROPS)
-def test_memory_pages_of_removed_value_are_overwritten(root: Path, drop: Drop) -> None:
+def test_agent_overwrites_the_memory_pages_of_a_removed_secret_value(root: Path, drop: Drop):
     left = read_freed_pages(root, drop)
     assert len(left) == len(VALUE)
     assert CANARY not in left
@@ -70,7 +70,7 @@ def test_memory_pages_of_removed_value_are_overwritten(root: Path, drop: Drop) -
 
 
 @pytest.mark.parametrize("drop", DROPS)
-def test_memory_pages_keep_value_if_overwriting_is_disabled(
+def test_removed_secret_stays_in_freed_memory_if_agent_does_not_overwrite_it(
     root: Path, monkeypatch: pytest.MonkeyPatch, drop: Drop
 ) -> None:
     monkeypatch.setattr(erasing, "_overwrite", lambda *_: None)

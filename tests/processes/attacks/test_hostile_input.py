@@ -121,7 +121,7 @@ def test_malformed_request_is_refused(cluster: RunningCluster, listener: str, na
 
 
 def test_well_formed_request_succeeds_on_every_listener(cluster: RunningCluster) -> None:
-    """This proves that the malformed requests of the other tests reach the listeners."""
+    """If a listener refused every request, the tests of malformed requests would prove nothing."""
     paths = {"api": b"/openapi.json", "join": b"/healthz", "admin": b"/admin/status"}
     for listener, path in paths.items():
         with build_connectors(cluster)[listener]() as connection:
@@ -222,7 +222,7 @@ def test_malformed_frame_ends_agent_session(cluster: RunningCluster, name: str) 
     assert all(isinstance(message, allowed) for message in rest)
 
 
-def test_random_frames_end_session_without_harming_manager(
+def test_random_websocket_frames_end_an_agent_session_without_harming_the_manager(
     cluster: RunningCluster, seed: int
 ) -> None:
     draw = random.Random(seed)
@@ -237,10 +237,10 @@ def test_random_frames_end_session_without_harming_manager(
         session.receive_until_closed()
 
 
-def test_huge_forged_acknowledgement_from_a_node_does_not_change_task_status(
+def test_node_cannot_falsify_status_of_another_node_with_a_huge_acknowledgement(
     cluster: RunningCluster,
 ):
-    """A node claims to have 10,000 versions for a service that runs on another node."""
+    """A hostile node acknowledges 10,000 secret versions for a service on another node."""
     keys = tuple(wire.VersionKey(f"{number:026}", number) for number in range(10_000))
     session = RawSession(cluster.managers[0], join_hostile_node(cluster))
     session.hello(held=keys)

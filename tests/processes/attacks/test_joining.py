@@ -201,7 +201,8 @@ def test_only_first_manager_to_use_a_join_token_gets_the_root_encryption_key(
 
 
 @pytest.mark.threat("T-23")
-def test_manager_join_logs_no_keys_and_cannot_be_repeated(cluster: RunningCluster) -> None:
+def test_no_private_key_is_logged_when_a_manager_joins(cluster: RunningCluster) -> None:
+    """Also checks that a second manager cannot join under the same name."""
     manager = cluster.add_manager()
     cluster.join_manager(manager)
     contents = Insider.from_cluster(cluster).contents

@@ -103,7 +103,7 @@ async def test_service_cannot_connect_to_socket_of_another_service(node: Node) -
 
 
 @pytest.mark.threat("T-19")
-async def test_workload_socket_refuses_other_uid_even_if_world_writable(node: Node) -> None:
+async def test_socket_of_a_service_refuses_other_uids_even_if_it_is_world_writable(node: Node):
     path = node.workload.socket_path("blue")
     path.parent.chmod(0o755)
     path.chmod(0o666)
@@ -149,7 +149,10 @@ async def test_service_cannot_read_secrets_of_another_through_proc(node: Node) -
 
 @pytest.mark.threat("T-19")
 async def test_service_cannot_use_ptrace_or_leave_its_namespaces(node: Node) -> None:
-    """As a control, system calls that no host setting can forbid are also tried unsandboxed."""
+    """To prove that the sandbox causes the refusals, the test also calls ptrace outside it.
+
+    Namespace calls need not succeed outside the sandbox, because the host may forbid them too.
+    """
     inside = json.loads((await node.run_python("red", SYSTEM_CALLS)).stdout)
     outside = json.loads((await run_outside(node.uids["red"], SYSTEM_CALLS)).stdout)
     assert set(inside.values()) == {errno.EPERM}
@@ -185,7 +188,7 @@ async def test_mount_table_of_service_lists_no_other_service(node: Node) -> None
 
 
 @pytest.mark.threat("T-19")
-async def test_inherited_descriptor_or_cwd_does_not_escape_sandbox(node: Node) -> None:
+async def test_service_cannot_escape_its_sandbox_through_an_inherited_descriptor_or_cwd(node: Node):
     directory = os.open(node.mounts_root, os.O_RDONLY)
     os.set_inheritable(directory, True)
     script = LIST.replace("int(sys.argv[1])", "int(sys.argv[1]) if len(sys.argv) > 1 else '.'")

@@ -39,7 +39,7 @@ def fetch_findings(shell):
 
 
 @pytest.mark.threat("T-122")
-def test_signing_policy_survives_key_rotation_restart_and_restore(tmp_path):  # noqa: PLR0915  # one cluster
+def test_image_signing_policy_survives_key_rotation_restart_and_backup_restore(tmp_path):  # noqa: PLR0915  # one cluster
     with running_cluster(agents=1) as cluster:
         (manager,), (agent,) = cluster.managers, cluster.agents
         as_root = ("--admin-socket", str(manager.admin_socket))

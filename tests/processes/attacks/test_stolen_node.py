@@ -257,7 +257,9 @@ def test_removed_node_is_disconnected_and_told_to_erase_its_secrets(cluster: Run
 
 
 @pytest.mark.threat("T-10")
-def test_stolen_node_certificate_is_refused_after_two_renewals(cluster: RunningCluster) -> None:
+def test_stolen_node_certificate_is_refused_once_the_node_has_renewed_it_twice(
+    cluster: RunningCluster,
+):
     """Managers accept only a node's newest two certificates."""
     thief, _ = join_node(cluster, "n4")
     renewed = thief
@@ -291,10 +293,10 @@ def request_certificate(session: RawSession, credential: Credential) -> Credenti
 # tests/unit/api/test_limits_fair_shares.py keeps others served without a cluster around it.
 @pytest.mark.threat("T-72")
 def test_node_that_floods_manager_with_requests_can_be_removed(cluster: RunningCluster) -> None:
-    """A node could try to block its own removal by occupying all of a manager's request slots.
+    """A node could try to block its own removal by keeping a manager busy with unfinished requests.
 
-    Connections survive a certificate renewal, so the node opens more with each of five
-    certificates.
+    To get around the connection limit, the attacking node renews its certificate repeatedly, and
+    opens more connections with each new one.
     """
     thief, _ = join_node(cluster, "n5")
     api = cluster.managers[0].api

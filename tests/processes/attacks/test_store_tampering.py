@@ -194,7 +194,7 @@ class ForgingEngine(UnreliableEngine):
 async def test_manager_detects_that_storage_engine_altered_a_written_record(
     lab: StoreFixture, place: int | None
 ) -> None:
-    """A manager may skip verifying its own write only if it reads back identical bytes."""
+    """A manager must not trust a record just because it wrote it: the stored bytes may differ."""
 
     def forge(sealed: bytes) -> bytes:
         changed = bytearray(sealed)
@@ -345,7 +345,7 @@ async def test_replayed_older_record_is_refused_after_store_reload(
 
 
 @pytest.mark.threat("T-04")
-async def test_record_deleted_and_written_back_while_manager_is_not_watching_is_refused(
+async def test_replay_of_a_deleted_record_is_refused_even_if_manager_missed_the_deletion(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     other = await lab.open("other")

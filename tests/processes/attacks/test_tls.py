@@ -190,10 +190,10 @@ def sign_with(cluster: ClusterAuthority, node: Credential) -> Credential:
     return Credential(leaf.certificate, chain, leaf.key_pem)
 
 
-def test_client_chain_is_verified_only_up_to_the_intermediate_ca(
+def test_manager_accepts_client_certificate_chain_that_ends_at_its_intermediate_ca(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
-    """The manager trusts an intermediate CA but not the root CA, so partial chains must pass."""
+    """The manager's TLS trust store omits the root CA, so OpenSSL must allow partial chains."""
     node = cluster.issue(Kind.NODE)
     with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert call(cluster, server, node).status == 200
@@ -350,7 +350,9 @@ def test_client_refuses_expired_manager_certificate(cluster: ClusterAuthority) -
 
 
 @pytest.mark.threat("T-11")
-def test_impostors_ca_bundle_fails_the_check_against_the_root_ca_digest(cluster: ClusterAuthority):
+def test_ca_bundle_from_an_impostor_does_not_match_the_trusted_root_ca_digest(
+    cluster: ClusterAuthority,
+):
     """A joining node fetches the CA bundle over an unverified connection, so it must check it."""
     impostor = ClusterAuthority()
 

@@ -39,10 +39,13 @@ async def founded(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster
 
 @pytest.mark.threat("T-90")
 @pytest.mark.control("T-90", without="cluster/seal/unlock.py::SealKey.for_keys")
-def test_removed_unlock_key_cannot_decrypt_the_managers_rewritten_key_file(
+def test_removed_unlock_key_no_longer_decrypts_the_managers_key_file(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An old copy of the file reveals its inner encryption key, so that key must change too."""
+    """An unlock key decrypts an inner key, which in turn decrypts the manager's key file.
+
+    The holder of a removed unlock key may have saved that inner key, so it must be replaced too.
+    """
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     left, stays = UnlockKey.generate(entropy), UnlockKey.generate(entropy)
     present = create_seal_file(path, left, CONTENTS, entropy)
@@ -74,7 +77,7 @@ def test_removed_unlock_key_cannot_decrypt_the_managers_rewritten_key_file(
 
 @pytest.mark.threat("T-91")
 @pytest.mark.control("T-91", without="cluster/seal/offline_key.py::open_sealed")
-def test_managers_key_file_forged_with_public_half_of_unlock_key_is_refused(
+def test_manager_refuses_a_key_file_forged_from_the_public_part_of_its_unlock_key(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that accepted the forged keys would serve a store that the attacker wrote."""
@@ -105,7 +108,8 @@ async def test_manager_cannot_join_with_removed_unlock_key(
 ) -> None:
     """A joining manager receives the root encryption key, so it must have a current unlock key.
 
-    The cluster still stores a verifier for its original unlock key, which must not be used.
+    The store keeps a verifier of the cluster's first unlock key even after that key is removed. A
+    match with that verifier must not be enough to join.
     """
     other = UnlockKey.generate(founded.entropy).half
     stored = founded.store.view.cluster.rows[CLUSTER_ID]
@@ -123,7 +127,7 @@ async def test_manager_cannot_join_with_removed_unlock_key(
     assert (await build_admission(founded).admit(join_request, "127.0.0.2"))["sealed"]
 
 
-def test_managers_key_file_with_key_slots_copied_from_another_file_is_refused(
+def test_manager_refuses_a_key_file_whose_header_was_copied_from_another_key_file(
     tmp_path: Path, seed: int
 ):
     entropy, path = SeededEntropy(seed), tmp_path / "seal"

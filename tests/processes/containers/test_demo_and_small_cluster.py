@@ -39,7 +39,7 @@ def test_demo_tutorial_works_without_affecting_another_cluster_on_the_same_docke
 
 
 @pytest.mark.usefixtures("example")
-def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
+def test_container_gets_its_rotated_password_without_being_recreated() -> None:
     wait_until(
         is_web_connected, "the web service reads the password that the database was made with"
     )

@@ -73,9 +73,7 @@ def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_adopt_apply_delivers_the_secrets_and_a_second_run_changes_nothing(
-    admin, agent, run, tmp_path
-):
+def test_compose_adopt_delivers_passwords_as_secrets_and_is_idempotent(admin, agent, run, tmp_path):
     shop = write_project(tmp_path / "shop")
     (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
     (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
@@ -143,10 +141,10 @@ def test_adopt_apply_delivers_the_secrets_and_a_second_run_changes_nothing(
 
 @pytest.mark.threat("T-125")
 @pytest.mark.control("T-125", without="cluster/features/adopt/storing.py::is_owned")
-def test_adopt_refuses_existing_objects_that_it_did_not_create(
+def test_compose_adopt_refuses_to_reuse_secrets_or_services_that_it_did_not_create(
     admin, agent, run, tmp_path, monkeypatch
 ):
-    """Otherwise `adopt` would give the password to a same-named service of somebody else."""
+    """Otherwise `compose adopt` could give a password to a stranger's service of the same name."""
     blog = write_project(tmp_path / "blog")
     admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
     admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
@@ -165,7 +163,7 @@ def test_adopt_refuses_existing_objects_that_it_did_not_create(
     assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
-def test_adopt_refuses_existing_service_with_a_health_command_or_different_labels(
+def test_compose_adopt_refuses_to_reuse_a_service_with_other_labels_or_a_health_command(
     admin, run, tmp_path
 ):
     wiki = write_project(tmp_path / "wiki")
@@ -180,7 +178,7 @@ def test_adopt_refuses_existing_service_with_a_health_command_or_different_label
     assert [reference["target"] for reference in references] == ["with-secrets"]
 
 
-def test_adopt_refuses_second_project_with_the_same_directory_name(agent, run, tmp_path):
+def test_adopt_refuses_a_second_compose_project_with_the_same_directory_name(agent, run, tmp_path):
     first = write_project(tmp_path / "a" / "docker")
     second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
     assert run("compose", "adopt", first, "--apply")[0] == 0
@@ -227,7 +225,9 @@ def test_rotation_warns_if_the_secret_looks_like_a_data_encryption_key(admin, ru
     assert "stored data may depend" in rotated.stderr
 
 
-def test_second_adopt_applies_an_edited_url_but_not_an_edited_password(agent, run, tmp_path):
+def test_rerun_of_compose_adopt_applies_an_edited_database_url_but_no_edited_password(
+    agent, run, tmp_path
+):
     mail = write_project(tmp_path / "mail")
     apply = ("compose", "adopt", mail, "--apply", "--json")
     assert run(*apply)[0] == 0
@@ -244,7 +244,7 @@ def test_second_adopt_applies_an_edited_url_but_not_an_edited_password(agent, ru
 
 @pytest.mark.threat("T-194")
 @pytest.mark.control("T-194", without="cluster/features/adopt/merging.py::require_same_values")
-def test_adopt_merges_secrets_only_if_their_values_are_known_to_match(
+def test_compose_adopt_merges_two_secrets_only_if_their_values_are_known_to_match(
     admin, agent, run, tmp_path, monkeypatch
 ):
     """Merging unequal secrets could give a database client the superuser's new password."""
@@ -261,7 +261,7 @@ def test_adopt_merges_secrets_only_if_their_values_are_known_to_match(
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
 
 
-def test_rerun_of_adopt_updates_its_generated_wrapper_script_after_a_url_is_edited(
+def test_rerun_of_compose_adopt_writes_an_edited_database_url_into_its_wrapper_script(
     admin, agent, run, tmp_path
 ):
     # There is no engine: every image has a shell, and no container exists.
@@ -291,7 +291,7 @@ def test_rerun_of_adopt_updates_its_generated_wrapper_script_after_a_url_is_edit
 
 
 @pytest.mark.parametrize("state", ["new", "edited"])
-def test_hook_network_flag_adds_a_network_and_keeps_existing_ones(
+def test_adopt_with_hook_network_flag_adds_to_the_networks_of_a_compose_service(
     run, tmp_path, monkeypatch, state
 ):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
@@ -341,7 +341,7 @@ def test_hook_network_flag_adds_a_network_and_keeps_existing_ones(
 
 
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
-def test_restart_on_change_flag_sets_restart_option_on_adopted_services_volumes(
+def test_compose_adopt_turns_its_restart_on_change_flag_into_a_volume_option(
     run, tmp_path, monkeypatch, state
 ):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))

@@ -155,7 +155,7 @@ def test_program_is_signalled_once_for_each_rotation_of_its_secret(
         wait_until(lambda: service.lines()[-1][2:] == ["2", "three"], "the next one too")
 
 
-def test_on_change_command_runs_as_the_service_and_has_a_timeout(
+def test_on_change_command_runs_with_the_uid_of_its_service_and_a_timeout(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
     place = cluster.base / "noted"
@@ -266,7 +266,7 @@ def test_a_stopped_agent_keeps_the_files_of_its_services(
     assert agent.read("keeps", "kept") == b"value"
 
 
-def test_join_reports_unwritable_stdout_and_can_be_repeated(cluster: RunningCluster) -> None:
+def test_agent_join_can_be_retried_after_it_fails_to_write_to_stdout(cluster: RunningCluster):
     """A join that cannot print the node's id has still joined the node, so a retry must succeed."""
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     argv = [

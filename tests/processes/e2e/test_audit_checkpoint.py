@@ -11,8 +11,8 @@ from tests.harness.clusters.running import empty_cluster
 
 
 @pytest.mark.threat("T-55")
-def test_audit_checkpoint_detects_a_reverted_data_directory(tmp_path: Path) -> None:
-    """The older copy is consistent in itself, so the cluster alone cannot detect the reversion."""
+def test_audit_checkpoint_reveals_that_manager_data_was_replaced_by_an_older_copy(tmp_path: Path):
+    """An older copy has a valid audit log too, so only a checkpoint kept elsewhere exposes it."""
     with empty_cluster() as cluster:
         manager = cluster.add_manager()
         admin = CommandLine(cluster.base / "admin")

@@ -73,8 +73,8 @@ def read_control_cas(agent: AgentProcess) -> tuple[bytes, ...]:
 
 @pytest.mark.threat("T-94")
 @pytest.mark.parametrize("role", ["control", pytest.param("root", marks=pytest.mark.long)])
-def test_secrets_are_delivered_while_the_control_ca_or_root_ca_is_rotated(role: str) -> None:
-    """The rotation waits for an offline node, and a killed manager catches up later."""
+def test_secrets_are_delivered_while_a_certificate_authority_is_rotated(role: str) -> None:
+    """The CA rotation must finish despite a temporarily offline node and a killed manager."""
     with empty_cluster("etcd") as cluster:
         cluster.initialise(3, service_ttl_s=TTL_S)
         near, away = (cluster.add_agent() for _ in range(2))

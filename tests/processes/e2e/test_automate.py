@@ -57,10 +57,10 @@ class Job(CommandLine):
 
 
 def install_command(directory, preload):
-    """Install a `strongroom` wrapper that loads libfaketime for that command only.
+    """Install a `strongroom` wrapper script that fakes the date with libfaketime.
 
-    If the calling shell loaded libfaketime, its children would sometimes fail, because the
-    semaphore that they share is gone.
+    Loading libfaketime into the whole shell is unreliable: child processes sometimes fail because
+    its shared semaphore has been removed.
     """
     directory.mkdir()
     command = directory / "strongroom"
@@ -74,7 +74,8 @@ def type_line(shell, line):
     return done.stdout
 
 
-def test_rerun_of_provisioning_script_adds_no_secret_version_so_rollback_still_works():
+def test_rerun_of_provisioning_script_with_the_same_input_adds_no_secret_version():
+    """With a duplicate version, a rollback would not restore the previous value."""
     with running_cluster(agents=1) as cluster:
         job = Job(cluster)
         job.provision()
@@ -106,7 +107,8 @@ def go_to_day(cluster, clock, day):
 
 
 @pytest.mark.long
-def test_provisioning_works_for_90_days_and_reports_certificate_renewals(tmp_path):
+def test_provisioning_script_keeps_working_for_90_days_by_renewing_its_certificate(tmp_path):
+    """The script must report each renewal on standard error."""
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job, renewals = Job(cluster), 0

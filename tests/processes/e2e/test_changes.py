@@ -128,7 +128,7 @@ def test_every_settings_flag_of_service_update_has_a_test_case():
 
 
 @pytest.mark.parametrize(("number", "flags"), list(enumerate(UPDATES)), ids=range(len(UPDATES)))
-def test_service_update_matches_its_dry_run_and_its_suggested_undo_command_works(
+def test_service_update_lists_the_same_changes_as_its_dry_run_and_can_be_undone(
     shell, number, flags
 ):
     name = f"web{number}"
@@ -145,7 +145,7 @@ def test_service_update_matches_its_dry_run_and_its_suggested_undo_command_works
     assert inspect_service(shell, name)["spec"] == before["spec"]
 
 
-def test_update_to_equivalent_settings_reports_no_change_and_suggests_no_undo(shell):
+def test_service_update_to_equivalent_settings_reports_no_change(shell):
     run_for_notes(shell, f"service create same {CREATE} --on-change-timeout 10")
     flags = "--secret-add source=tls,target=tls,mode=400 --constraint 'node.name != n9'"
     assert "nothing to change" in shell.ok(*shlex.split(f"service update same {flags} --dry-run"))
@@ -175,7 +175,7 @@ def test_quiet_and_json_modes_print_no_summary_of_changes_except_in_a_dry_run(sh
 
 
 @pytest.mark.parametrize("flags", ["--account-rm", "--account www", "--constraint-add node.id!=x"])
-def test_no_undo_is_offered_if_a_rollback_would_not_restore_everything(shell, flags):
+def test_service_update_suggests_no_rollback_that_would_restore_only_some_settings(shell, flags):
     name = f"as-{len(flags)}"
     run_for_notes(shell, f"service create {name} --account postgres --detach")
     before = inspect_service(shell, name)["spec"]
@@ -186,7 +186,7 @@ def test_no_undo_is_offered_if_a_rollback_would_not_restore_everything(shell, fl
     assert inspect_service(shell, name)["spec"] != before
 
 
-def test_no_undo_is_offered_if_operator_lacks_permission_to_restore_a_removed_label(cluster, shell):
+def test_service_update_suggests_no_rollback_that_the_operator_is_forbidden_to_run(cluster, shell):
     token = shell.ok("operator", "add", "dan", "--role", "deployer", "--label", "team=shop")
     join = cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, "--context", "dan", stdin=token.encode())
@@ -200,7 +200,7 @@ def test_no_undo_is_offered_if_operator_lacks_permission_to_restore_a_removed_la
     shell.refused(3, "service", "rollback", "dans", "--context", "dan")
 
 
-def test_team_update_lists_its_changes_and_its_suggested_undo_command_works(shell):
+def test_team_update_prints_its_changes_and_a_working_undo_command(shell):
     for name in ("alice", "bob", "carol"):
         shell.ok("operator", "add", name, "--role", "member")
     run_for_notes(shell, "secret create till --generate hex --label app=till")

@@ -117,7 +117,7 @@ def test_import_examples_print_the_documented_output(site: CommandLineSite) -> N
         wait_until(lambda name=name: admin.run("secret", "rm", name).code == 0, "removed")
 
 
-def test_documented_export_commands_return_the_stored_values(site: CommandLineSite) -> None:
+def test_documented_commands_for_exporting_secrets_return_the_stored_values(site: CommandLineSite):
     """A generated password is read through a service, exported, and imported under a new name."""
     admin, printed = site.admin, {}
     memory = f"/dev/shm/{site.cluster.base.name}"
@@ -155,7 +155,9 @@ def test_documented_export_commands_return_the_stored_values(site: CommandLineSi
     admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
 
 
-def test_compose_up_and_down_do_not_affect_services_of_other_projects(site: CommandLineSite):
+def test_compose_up_and_down_do_not_affect_services_of_other_compose_projects(
+    site: CommandLineSite,
+):
     admin = site.admin
 
     def call(verb: str, *options: str, project: str = "shop") -> tuple[int, list[tuple[str, str]]]:
@@ -193,7 +195,7 @@ def test_compose_up_and_down_do_not_affect_services_of_other_projects(site: Comm
     assert "shop" not in admin.ok("service", "ls", "-q").split()
 
 
-def test_documented_config_commands_print_the_shown_output_and_update_the_config_file(
+def test_config_examples_in_the_manual_work_as_documented(
     site: CommandLineSite,
 ) -> None:
     admin = site.admin
@@ -238,7 +240,7 @@ REFUSED = {
 """Maps a command of teams.md to a command that must fail just before it, and to its error."""
 
 
-def test_team_and_project_examples_print_the_documented_output(site: CommandLineSite) -> None:
+def test_team_and_quota_examples_in_the_manual_print_the_documented_output(site: CommandLineSite):
     admin = site.admin
     admin.ok("secret", "create", "shared-key", "--label", "env=shared", "--generate", "password")
     admin.ok("operator", "add", "alice", "--role", "member", "--output", "alice.token")
@@ -303,7 +305,7 @@ def test_commands_create_deliver_rotate_and_remove_a_secret(site: CommandLineSit
 def test_exit_codes_distinguish_refusal_bad_usage_and_unreachable_manager(
     site: CommandLineSite,
 ) -> None:
-    """The remaining exit code, 4, is tested in test_waiting.py."""
+    """Exit code 4, for a rollout that does not finish in time, is tested in test_waiting.py."""
     admin = site.admin
     assert "secret ls" in admin.refused(1, "secret", "inspect", "nothing")
     assert "--help" in admin.refused(2, "secret", "frobnicate")
@@ -361,7 +363,7 @@ def test_init_is_refused_if_the_manager_already_has_data(site: CommandLineSite) 
 
 
 def test_removed_join_token_is_no_longer_listed_or_accepted(site: CommandLineSite) -> None:
-    """Also checks that a cluster on SQLite creates no manager join token, and advises migrating."""
+    """Also checks that a SQLite cluster refuses to create a join token for a second manager."""
     admin = site.admin
     token = admin.ok("token", "create", "--role", "worker", "--ttl", "10m", "--uses", "2")
     assert re.fullmatch(r"SRTKN-1-\S+\n", token)
@@ -411,7 +413,7 @@ def test_operator_can_run_only_commands_of_their_role_and_none_once_removed(site
     dirk.refused(3, "secret", "ls")
 
 
-def test_name_of_removed_service_stays_reserved_for_its_team_until_released(
+def test_name_of_a_removed_service_stays_reserved_until_its_team_gives_it_up(
     site: CommandLineSite,
 ) -> None:
     admin = site.admin
@@ -481,9 +483,9 @@ def test_status_and_node_commands_show_the_cluster_state(site: CommandLineSite) 
 
 
 def test_backup_is_restored_into_an_empty_manager(site: CommandLineSite) -> None:
-    """After a restore, a node's running services are served again once an admin approves the node.
+    """After a restore, an existing node receives secrets again once an admin runs `node admit`.
 
-    This test replaces the shared cluster, so it must be the last in this file.
+    This test replaces the cluster that this file's tests share, so it must run last.
     """
     admin = site.admin
     admin.ok("secret", "create", "kept", "-", stdin=b"canary-of-the-backup")

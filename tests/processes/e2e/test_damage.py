@@ -122,10 +122,13 @@ def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
     assert first.admin("GET", "/admin/status").body["ready"]
 
 
-def test_intact_managers_take_over_from_one_with_damaged_data_until_it_is_replaced(
+def test_healthy_managers_take_over_from_a_manager_with_corrupt_data(
     cluster: RunningCluster,
 ):
-    """So that only one manager sees damage, the test repairs the record and restarts the rest."""
+    """A corrupt record replicates to all managers, but this test needs only one to be affected.
+
+    So it repairs the record, and restarts the other managers, which then forget the corruption.
+    """
     shell, (agent,) = open_admin_shell(cluster), cluster.agents
     damaged = wait_until(
         lambda: next(

@@ -165,8 +165,9 @@ class DamageTrial:
         await store.view.wait_for(outcome.revision, TIMEOUT_S)
 
     def _choose_key(self, store: SealedStore, kind: str) -> bytes:
-        """Return the storage key of a record to damage, preferably that of `n1`, `db`, `web` or
-        `admin`.
+        """Choose a record of this kind to corrupt, and return its storage key.
+
+        Records about the test's node `n1`, secret `db`, service `web` or admin are preferred.
         """
         view, keyring = store.view, store.keyring
         db, web = view.secret_by_name("db").record, view.service_by_name("web").record
@@ -293,6 +294,9 @@ async def try_broken_present_chain(trial: DamageTrial) -> None:
 def test_manager_restarted_with_corrupt_audit_log_refuses_all_operators(
     filled: PopulatedStore, tmp_path: Path
 ) -> None:
-    """A damaged audit log could hide an operator's removal. Local root still gets the status."""
+    """A corrupt audit log could hide that an operator was removed, so no operator is trusted.
+
+    The root user on the manager's machine can still read the manager's status.
+    """
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
         runner.run(try_broken_present_chain(DamageTrial(filled, tmp_path)))

@@ -161,7 +161,7 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 
 @pytest.mark.long
 def test_login_with_templated_database_url_never_fails_during_scheduled_rotations() -> None:
-    """The test only advances the manager's date; the schedule rotates and retires each password."""
+    """The test starts no rotation itself: it advances the manager's clock until one is due."""
     require_faketime()
     with run_postgresql() as server, empty_cluster("sqlite") as cluster:
         set_up_existing_database(server)

@@ -60,7 +60,7 @@ def send_anonymously(cluster: RunningCluster, method: str, path: str, body: Any 
 
 
 def replay_authorisation_rows(cluster: RunningCluster) -> None:
-    """Send the authorisation table's requests as an admin, after creating the objects they use."""
+    """Create sample objects, then send the requests in authorisation_table.py as an admin."""
     for name in ("held", "idle", "past-admin"):
         cluster.ok("POST", f"/v1/secrets?name={name}&label=team=red", b"value")
     for name in ("plain", "old-admin", "past-admin"):

@@ -112,7 +112,7 @@ def is_running(user, command):
     return any(line.startswith(command) for line in lines)
 
 
-def test_unprivileged_user_can_read_secrets_and_run_on_change_commands(user):
+def test_dev_cluster_delivers_secrets_and_runs_on_change_commands_without_root(user):
     script = """
 printf first | strongroom secret create db-password
 strongroom service create web --secret db-password
@@ -138,7 +138,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
 
 
 @pytest.mark.parametrize("account", [WITHOUT_ROOT, ()], ids=["ordinary", "caller"])
-def test_program_is_restarted_with_each_new_secret_value(user, account):
+def test_exec_with_restart_on_change_restarts_its_program_after_each_rotation(user, account):
     script = """
 printf first | strongroom secret create KEY >&2
 strongroom service create web --secret KEY >&2
@@ -157,7 +157,7 @@ cat seen
     assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
-def test_dev_warns_but_runs_on_an_emulator_without_subreaper_support(user):
+def test_dev_cluster_runs_with_a_warning_if_it_cannot_adopt_orphaned_processes(user):
     script = f"""{CREATE}
 strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 """
@@ -170,7 +170,7 @@ strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
-def test_dev_run_as_root_isolates_services_and_listens_on_loopback(user):
+def test_dev_cluster_started_by_root_user_isolates_services_and_listens_on_loopback(user):
     (example,) = read_page_commands("dev#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
@@ -205,7 +205,7 @@ exit 7
 
 
 @pytest.mark.needs_root
-def test_dev_without_namespaces_delivers_files_and_reports_its_limits(user):
+def test_dev_cluster_without_namespaces_delivers_secrets_but_warns_of_no_isolation(user):
     script = f"""{CREATE}
 cat "$STRONGROOM_DEV/secrets/web/db"
 strongroom-agent exec --service web -- strongroom-agent get db
@@ -227,7 +227,8 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 
 @pytest.mark.needs_root
-def test_dev_on_kernel_without_noswap_mounts_isolates_services_only_if_swap_is_off(user):
+def test_dev_cluster_isolates_services_only_if_their_tmpfs_cannot_be_swapped(user):
+    """On a kernel without the `noswap` mount option, swap must therefore be turned off."""
     script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
     done = run_script(user, script, without_noswap(user.home, has_swap=True))
     assert done.returncode == 0, done.stderr
@@ -274,7 +275,7 @@ def test_starting_dev_cleans_up_killed_dev_clusters_but_not_running_ones(user):
     wait_until(lambda: not user.find_leftovers(), "the supervisor has cleaned up")
 
 
-def test_dev_cleans_up_when_its_supervisor_is_killed(user):
+def test_dev_cluster_leaves_nothing_behind_when_its_supervisor_process_is_killed(user):
     process, _ = start_idle(user)
     os.kill(*list_children(process.pid), signal.SIGKILL)
     assert process.wait(TIMEOUT_S) == 128 + signal.SIGKILL
@@ -319,9 +320,7 @@ def test_command_under_dev_receives_signals_and_obeys_job_control(user, through_
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("is_isolated", [False, True])
-def test_exec_searches_the_callers_path_variable_and_reports_inaccessible_programs(
-    user, is_isolated
-):
+def test_exec_finds_programs_on_the_callers_path_and_warns_of_inaccessible_ones(user, is_isolated):
     with reachable_directory() as base:
         script = f"""{CREATE}
 cd {base}; mkdir -m 755 open; mkdir -m 700 closed

@@ -18,7 +18,7 @@ cp "$STRONGROOM_DEV/secrets/web/db" new
 """
 
 
-def test_rotate_sets_redis_password_after_rotation_hook_failed_during_secret_create(user):
+def test_secret_rotate_sets_the_redis_password_that_secret_create_failed_to_set(user):
     with run_redis("user web off") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'

@@ -77,7 +77,7 @@ def test_docker_api_gives_a_deployer_no_access_to_other_teams(cluster, red):
     assert list_objects(cluster, "/secrets", red, id=blue[:12]).body == []
 
 
-def test_vault_api_shows_a_deployer_only_their_teams_metadata(cluster, red):
+def test_vault_api_shows_a_deployer_only_the_secret_metadata_of_their_own_team(cluster, red):
     assert cluster.call("GET", "/v1/secret/metadata", credential=red).body["data"]["keys"] == [
         "red"
     ]
@@ -132,7 +132,7 @@ def test_secret_or_config_can_be_removed_once_no_service_uses_it(cluster, red, k
     cluster.ok("DELETE", f"/services/{name}")
 
 
-def test_docker_api_updates_keep_placement_restrictions_of_nodes_and_secrets(cluster):
+def test_relabelling_through_docker_api_keeps_limits_on_which_nodes_get_a_secret(cluster):
     node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
     cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
     cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")
@@ -236,7 +236,7 @@ def test_update_response_does_not_reveal_whether_a_guessed_secret_value_is_corre
         assert relabel(path, content, RED) == relabel(path, b"guess", RED)
 
 
-def test_unsupported_docker_route_suggests_the_strongroom_command(cluster):
+def test_error_for_unsupported_docker_route_suggests_an_equivalent_strongroom_command(cluster):
     for method, path, command in (
         ("POST", "services/create", "service create"),
         ("GET", "services/web/logs", "service logs"),

@@ -39,7 +39,9 @@ def expire_context(shell):
     open_contexts(shell).save(open_contexts(shell).load("work")._replace(not_after=1.0))
 
 
-def test_enrolling_again_keeps_team_rights_and_revokes_the_old_certificate(cluster, tmp_path):
+def test_reenrolling_an_operator_keeps_their_rights_and_revokes_their_old_certificate(
+    cluster, tmp_path
+):
     admin, bob = open_admin_shell(cluster), enrol(cluster, tmp_path / "bob", "bob", "member")
     admin.ok("team", "create", "web", "--member", "bob", "--grant", "team=web:control")
     copy = CommandLine(tmp_path / "copy")

@@ -37,8 +37,10 @@ def _has_value(agent: AgentProcess, value: bytes) -> bool:
     return agent.read("lasting", "lasting") == value
 
 
-def test_agents_with_expired_certificates_reconnect_unless_removed(cluster: RunningCluster) -> None:
-    """Certificates expire during three weeks offline, so nodes authenticate with their old keys."""
+def test_agent_with_an_expired_certificate_reconnects_unless_its_node_was_removed(
+    cluster: RunningCluster,
+):
+    """A node whose certificate expired while it was off proves its identity with its old key."""
     cluster.create_secret("lasting", b"one")
     cluster.create_service("lasting", 26_001, "lasting", **{"global": True})
     removed = cluster.agents[2]

@@ -74,7 +74,9 @@ def test_readme_example_matches_the_tutorial_except_for_shortened_output():
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
-def test_example_in_the_help_text_prints_the_password(user, rights, capsys, monkeypatch):
+def test_example_in_the_help_text_prints_the_password_that_it_stored(
+    user, rights, capsys, monkeypatch
+):
     examples = set()
     for isatty in (lambda: True, lambda: False):
         monkeypatch.setattr(sys.stdout, "isatty", isatty)

@@ -56,7 +56,7 @@ def fill_placeholders(site: MachineNetwork, story: Story, command: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_install_guide_yields_three_managers_and_a_service_assigned_to_a_node(site: MachineNetwork):
+def test_following_the_install_guide_creates_three_managers_and_a_service(site: MachineNetwork):
     assert site["m1"].ok("strongroom service ps red -q").split() != []
     managers = json.loads(site["m1"].ok("strongroom manager ls --format json"))
     assert {manager["name"] for manager in managers} == {"m1", "m2", "m3"}
@@ -64,7 +64,9 @@ def test_install_guide_yields_three_managers_and_a_service_assigned_to_a_node(si
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("page", STORIES)
-def test_documented_commands_exit_with_the_expected_codes(site: MachineNetwork, page: str) -> None:
+def test_commands_in_the_how_to_guides_succeed_unless_they_are_meant_to_fail(
+    site: MachineNetwork, page: str
+):
     story = STORIES[page]
     for name in ("m2", "m3"):
         if not any("manager run" in command for command in site[name].started):
@@ -122,7 +124,7 @@ def test_every_documented_command_is_run_by_a_test() -> None:
     assert uncovered == []
 
 
-def test_lists_of_separately_tested_commands_refer_to_existing_commands_and_files() -> None:
+def test_tables_that_map_documented_commands_to_their_tests_have_no_stale_entries() -> None:
     everything = [
         (path.stem, command)
         for path in PAGES.glob("*.md")

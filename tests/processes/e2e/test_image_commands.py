@@ -95,7 +95,7 @@ def test_image_signature_stays_valid_until_the_user_confirms_its_withdrawal(shel
 
 
 def test_rebuilt_image_stays_allowed_until_all_its_signatures_are_withdrawn(shell, tmp_path):
-    """Docker is a stub here; tests/systems/new_docker uses the real one."""
+    """This test fakes the `docker` command. Those in tests/systems/new_docker use real Docker."""
     (tmp_path / "docker").write_text(DOCKER)
     (tmp_path / "docker").chmod(0o755)
 
@@ -119,7 +119,8 @@ def test_rebuilt_image_stays_allowed_until_all_its_signatures_are_withdrawn(shel
     assert not is_admitted(third, "built")
 
 
-def test_signatures_made_with_encrypted_ssh_key_stay_valid_after_key_is_removed(shell):
+def test_image_signatures_stay_valid_after_their_signing_key_is_removed(shell):
+    """Also checks signing with a passphrase-protected SSH key, directly and through ssh-agent."""
     signer = SshSigner(shell.home / "locked-key", "ecdsa", passphrase="open sesame")
     add = (*RITA, "operator", "signing-key", "add", "-", "-q")
     assert shell.ok(*add, stdin=signer.public_key.encode()).strip() == signer.fingerprint
@@ -167,7 +168,7 @@ def test_private_key_passed_by_mistake_is_neither_sent_to_a_manager_nor_printed(
         assert not any(line in errors for line in private.splitlines())
 
 
-def test_image_sign_reports_a_missing_program_with_a_link_to_the_manual(shell):
+def test_image_sign_links_to_the_manual_if_docker_or_ssh_keygen_is_not_installed(shell):
     bare = CommandLine(shell.home, shell.env | {"PATH": str(shell.home)})
     for image, program in (("postgres:17", "docker"), (make_digest("x"), "ssh-keygen")):
         errors = bare.refused(1, *RITA, "image", "sign", image, "--ssh-key", "release-key")
@@ -224,7 +225,7 @@ def test_signing_policies_can_be_set_shown_and_removed(shell):
 
 
 @pytest.mark.skipif(not (COSIGN.exists() and REGISTRY.exists()), reason="no cosign or registry")
-def test_documented_cosign_signature_is_accepted_and_other_formats_are_not(shell):
+def test_cosign_signatures_are_accepted_only_in_the_documented_format(shell):
     with running_registry(shell.home) as address:
         signed, scanned = (push_image(address, "db", author) for author in ("signed", "scanned"))
         # Nothing listens at the proxy, which Go does not use for loopback: no request can leave.

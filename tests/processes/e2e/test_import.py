@@ -52,7 +52,7 @@ def import_and_count(shell, content, *flags):
 
 
 def test_import_batches_requests_and_detects_changed_values(admin, red):
-    """The request counts include one probe that asks whether the cluster can compare values."""
+    """`secret import` sends one extra request, to ask whether the cluster can compare values."""
     content, label = build_env_file("A", VALUES), "--label=team=red"
     first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
     assert import_and_count(red, content, label) == ({"created": VALUES}, first)
@@ -74,9 +74,8 @@ def test_import_batches_requests_and_detects_changed_values(admin, red):
     assert import_and_count(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
 
 
-def test_import_skips_other_teams_secrets_and_can_resume_after_reaching_the_quota(
-    cluster, admin, red
-):
+def test_import_that_hit_the_secret_quota_can_resume_after_the_quota_is_raised(cluster, admin, red):
+    """Also checks that the import skips a secret whose name belongs to another team."""
     cluster.create_secret("b-1", b"of another team")
     admin.ok("project", "create", "small", "--label=size=small", "--max-secrets=3")
     words = ("secret", "import", "-", "--label=team=red", "--label=size=small")
@@ -119,8 +118,11 @@ def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, r
 
 
 @pytest.mark.long
-def test_import_after_a_restore_stores_every_value_again():
-    """Import detects unchanged values with the operator's key, which a restore invalidates."""
+def test_import_after_a_backup_restore_treats_every_secret_value_as_changed():
+    """Import needs the operator's original private key to recognise unchanged values.
+
+    After a restore, the operator must enrol again, and so has a different key.
+    """
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         shell, local = (
@@ -184,7 +186,7 @@ def list_secrets_and_services(cluster):
     return [cluster.ok("GET", f"/v1/{kind}")[kind] for kind in ("secrets", "services")]
 
 
-def test_second_import_adds_new_entries_and_keeps_service_settings(cluster, admin):
+def test_reimport_adds_new_secrets_to_a_service_and_keeps_its_other_settings(cluster, admin):
     before = list_secrets_and_services(cluster)
     assert "service shop new" in run_import(admin, "shop", "DB_URL=1\n", "--dry-run").stdout
     assert list_secrets_and_services(cluster) == before
@@ -205,7 +207,7 @@ def test_second_import_adds_new_entries_and_keeps_service_settings(cluster, admi
     assert list_secrets_and_services(cluster) == before
 
 
-def test_second_import_adds_new_entries_but_does_not_rotate_changed_ones(cluster, admin):
+def test_reimport_adds_new_secrets_but_does_not_overwrite_existing_ones_by_default(cluster, admin):
     assert run_import(admin, "wiki", "A=1\n").code == 0
     done = run_import(admin, "wiki", "A=2\nB=1\n")
     assert done.code == 0
@@ -214,7 +216,7 @@ def test_second_import_adds_new_entries_but_does_not_rotate_changed_ones(cluster
     assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
 
 
-def test_reimport_suggests_command_to_detach_secrets_no_longer_set_in_env_file(cluster, admin):
+def test_reimport_suggests_detaching_secrets_that_the_env_file_no_longer_sets(cluster, admin):
     assert run_import(admin, "aw", "A=1\nPORT=8080\nURL=x\n").code == 0
     cluster.create_secret("aw-key", b"added by hand")
     admin.ok("service", "update", "aw", "--secret-add=aw-key", "--detach")
@@ -225,9 +227,8 @@ def test_reimport_suggests_command_to_detach_secrets_no_longer_set_in_env_file(c
     assert set(fetch_sources_by_target(cluster, "aw")) == {"A", "aw-key"}
 
 
-def test_suggested_detach_command_keeps_unrelated_secret_named_like_removed_variable(
-    cluster, admin
-):
+def test_cleanup_command_suggested_by_reimport_keeps_a_manually_attached_secret(cluster, admin):
+    """The secret must stay attached even if it is named like a variable that left the env file."""
     assert run_import(admin, "ax", "A=1\ntoken=2\n").code == 0
     cluster.create_secret("token", b"added by hand")
     admin.ok("service", "update", "ax", "--secret-add=source=token,target=own", "--detach")
@@ -242,7 +243,7 @@ def test_imported_kubernetes_secret_is_delivered_in_files_named_after_its_keys(c
     assert fetch_sources_by_target(cluster, "pod") == {"API_KEY": "web-api-key"}
 
 
-def test_import_exits_with_4_if_no_node_receives_the_files(admin):
+def test_import_exits_with_code_4_if_delivery_of_the_secrets_times_out(admin):
     done = admin.run("secret", "import", "-", "--service=far", "--timeout=0.1s", stdin=b"A=1")
     assert done.code == 4, done
 
@@ -283,7 +284,7 @@ def test_deployer_cannot_import_into_another_teams_service(cluster, red):
     assert list_secrets_and_services(cluster) == before
 
 
-def test_deployer_can_repeat_an_import_that_creates_a_template(cluster, red):
+def test_deployer_can_import_the_same_env_file_twice_with_the_templates_flag(cluster, red):
     for _ in range(2):
         done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
         assert done.code == 0

@@ -28,7 +28,7 @@ def cluster():
 
 
 class Project:
-    """A `.env` file and its service."""
+    """A test application: a `.env` file, and the service into which it is imported."""
 
     def __init__(self, cluster, directory, capfd):
         self.cluster, self.directory, self.capfd = cluster, directory, capfd
@@ -73,7 +73,8 @@ def app(cluster, tmp_path, monkeypatch, capfd):
 
 
 @pytest.mark.threat("T-145")
-def test_imported_template_keeps_its_text_secret_and_is_updated_after_rotations(app):
+def test_url_imported_as_a_template_is_updated_when_its_password_is_rotated(app):
+    """Templates can be read back, so the URL's literal parts must be stored as secrets too."""
     keys = ("DB_PASSWORD", "URL")
     assert "strongroom:" not in app.import_env(ENV, *keys, "--templates")
     assert app.read("URL") == build_url("c4n4ry")
@@ -92,7 +93,7 @@ def test_imported_template_keeps_its_text_secret_and_is_updated_after_rotations(
     assert set(app.fetch_references()) == {"DB_PASSWORD"}
 
 
-def test_reimporting_a_secret_as_a_template_keeps_file_mode_and_node_restriction(app, cluster):
+def test_secret_reimported_as_a_template_keeps_its_file_mode_and_allowed_nodes(app, cluster):
     assert re.findall(r"(\w+) contains a copy of (\w+)", app.import_env(ENV)) == [
         ("URL", "DB_PASSWORD")
     ]
@@ -111,7 +112,8 @@ def test_reimporting_a_secret_as_a_template_keeps_file_mode_and_node_restriction
     assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
 
 
-def test_template_import_keeps_a_manually_rotated_value_or_pinned_secret_version(app):
+def test_reimport_does_not_turn_a_manually_rotated_secret_into_a_template_by_default(app):
+    """`--rotate` forces the conversion, unless the service uses a fixed version of the secret."""
     app.import_env(ENV)
     app.rotate("url", "by hand")
     assert "--rotate" not in app.import_env(ENV, "--templates")
@@ -128,7 +130,7 @@ def test_template_import_keeps_a_manually_rotated_value_or_pinned_secret_version
     assert app.read("URL") == "by hand"
 
 
-def test_reimport_changes_which_variables_a_template_uses_only_if_user_asks(app):
+def test_reimport_does_not_change_the_variables_in_an_existing_template_by_default(app):
     app.import_env(ENV, "--templates")
     app.rotate("db-password", "second")
     assert "run `" not in app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
@@ -148,19 +150,20 @@ def import_beside_a_planted_config(app):
 
 
 @pytest.mark.threat("T-145")
-def test_template_import_is_refused_if_a_same_named_config_has_different_content(app):
+def test_import_refuses_to_reuse_an_existing_template_that_has_different_content(app):
     assert "with other content" in import_beside_a_planted_config(app)
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/service_files.py::is_same_config")
-def test_attackers_config_steals_imported_password_if_content_check_is_disabled(app, monkeypatch):
+def test_planted_template_steals_a_password_if_import_does_not_check_its_content(app, monkeypatch):
     assert "with other content" in import_beside_a_planted_config(app)
     monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
     app.import_env(ENV, "--templates")
     assert app.read("URL") == "redis://c4n4ry@thief"
 
 
-def test_reimport_overwrites_rotated_secrets_only_with_rotate_flag_and_offers_undo(app):
+def test_reimport_overwrites_a_rotated_secret_only_with_the_rotate_flag(app):
+    """After overwriting a secret, the import prints a command that restores the previous value."""
     app.import_env("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
     app.rotate("session-key", "fresh")
     for level in ("debug", "error"):
@@ -196,7 +199,7 @@ def test_import_warns_only_if_a_value_is_ambiguous_or_contains_another_secret(
     assert output.count("strongroom:") == bool(warning), output
 
 
-def test_rollback_restores_old_value_even_if_suggested_import_command_ran_twice(app):
+def test_rollback_restores_the_old_secret_value_after_a_new_one_is_imported_twice(app):
     name = f"{app.name}_Token"  # an import would convert it
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)
@@ -209,7 +212,7 @@ def test_rollback_restores_old_value_even_if_suggested_import_command_ran_twice(
     assert app.read(name) == "good"
 
 
-def test_secret_update_keeps_the_value_and_explains_how_to_rotate_it(app):
+def test_secret_update_command_keeps_the_secret_value_and_suggests_secret_rotate(app):
     app.import_env("KEY=c4n4ry\n")
     name = f"{app.name}-key"
     rotate = f"`strongroom secret rotate {name}`"

@@ -163,9 +163,10 @@ def join_lines(text: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_tour_demonstrates_service_isolation_but_warns_if_its_tmpfs_can_be_swapped(
+def test_lab_tour_warns_if_secret_files_can_be_swapped_to_disk(
     place: LabSandbox,
 ):
+    """The tour must still demonstrate that services cannot read each other's secrets."""
     command = place.command("--once", "--engine", "sqlite")
     done = run_to_completion([*without_noswap(place.root, has_swap=True), *command])
     printed = join_lines(done.stdout)
@@ -182,9 +183,9 @@ def test_tour_demonstrates_service_isolation_but_warns_if_its_tmpfs_can_be_swapp
 
 @pytest.mark.needs_root
 def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: LabSandbox) -> None:
-    """Wrong quiz answers do not fail the tour.
+    """The tour must pass even if the learner answers its quiz questions wrongly.
 
-    While the tour's cluster runs, the commands of the lab's tutorial work in a second terminal.
+    Its cluster stays up so that the learner can run the tutorial's commands in a second terminal.
     """
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert fetch_page_status(seen) == 200
@@ -336,7 +337,7 @@ def test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files(place: LabSandbo
 
 @pytest.mark.long
 @pytest.mark.needs_root
-def test_bundle_runs_the_lab_without_a_network(place: LabSandbox) -> None:
+def test_lab_runs_from_its_offline_archive_without_a_network(place: LabSandbox) -> None:
     archive = place.root / "bundle.tar"
     list_members = partial(subprocess.check_output, ["tar", "-tf", archive])
     run_twice(f"lab bundle --output {archive}", partial(run_lab_command, place), list_members)
@@ -383,7 +384,9 @@ def test_lab_exit_code_reflects_the_worst_result_among_its_checks(
 
 
 @pytest.mark.parametrize("before", [b"", b"x", b"xy", b"xyz"])
-def test_lab_disk_search_finds_a_secret_value_in_each_encoding(tmp_path: Path, before: bytes):
+def test_lab_disk_search_finds_a_secret_stored_as_plain_text_hex_or_base64(
+    tmp_path: Path, before: bytes
+):
     value, other = b"s3cret/value+that~is?long", b"another-value-that-is-long"
     source, absent = tmp_path / "value", tmp_path / "absent"
     stored = tmp_path / "stored"

@@ -37,7 +37,7 @@ def list_skipped_claims(output: str) -> set[str]:
 
 
 @pytest.mark.long
-def test_unprivileged_tour_falls_back_to_sqlite_if_etcd_is_too_old(account: Account) -> None:
+def test_lab_tour_without_root_falls_back_to_sqlite_if_etcd_is_too_old(account: Account) -> None:
     etcd = account.home / "bin" / "etcd"
     etcd.write_text("#!/bin/sh\necho 'etcd Version: 3.3.25'\n")
     etcd.chmod(0o755)
@@ -62,7 +62,7 @@ def test_unprivileged_tour_falls_back_to_sqlite_if_etcd_is_too_old(account: Acco
 
 
 @pytest.mark.long
-def test_tour_fits_the_screen_and_omits_the_quiz_of_skipped_steps(account: Account) -> None:
+def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(account: Account):
     with account.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
@@ -123,13 +123,11 @@ def test_lab_reports_missing_prerequisites_before_creating_files(
         ("task locked-quorum", {STARTED_BY: "make"}, NOT_SHOWN),  # 0 would mean "solved"
     ],
 )
-def test_lab_started_by_make_exits_with_0_for_a_skipped_scenario_except_in_ci(
-    account, words, env, code
-):
+def test_skipped_lab_scenario_fails_the_make_target_only_in_ci(account, words, env, code):
     assert account.lab(*words.split(), **env).returncode == code
 
 
-def test_unprivileged_lab_suggests_sudo_for_skipped_checks(account: Account) -> None:
+def test_lab_suggests_sudo_after_skipping_checks_that_need_root(account: Account) -> None:
     done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
     assert done.returncode == DONE, done.stdout
     assert bool(list_skipped_claims(done.stdout)) is True, done.stdout

@@ -24,7 +24,7 @@ async def engine(stores: StoreFixture) -> WatchedEngine:
 
 @pytest.fixture
 async def lab(stores: StoreFixture, engine: WatchedEngine) -> DispatchLab:
-    """One manager's operations, and its dispatcher, which sends secrets to agents."""
+    """An in-process manager's business logic, including the part that sends secrets to agents."""
     lab = DispatchLab(stores, await stores.open("m1", engine=cast("Engine", engine)))
     await lab.initialise()
     return lab

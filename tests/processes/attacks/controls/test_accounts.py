@@ -77,14 +77,14 @@ async def test_deployer_cannot_give_service_the_uid_of_a_login_user(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-62", without="cluster/dispatcher/manifests.py::AgentAbilities")
-async def test_old_agent_is_not_sent_commands_that_run_as_local_account(
+async def test_old_agent_is_not_sent_health_checks_that_would_run_as_a_host_user(
     config: AgentConfig,
     shared: Path,
     key: Path,
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Agent 0.1.0 runs commands under any uid, so the manager must withhold the unsafe commands."""
+    """Agent 0.1.0 runs a service's commands under any uid, so the manager must withhold them."""
     monkeypatch.setattr(NodeIds, "check", skip_id_check)
     stolen_copy = shared / "took"
     service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
@@ -127,10 +127,10 @@ async def test_upgraded_agent_runs_no_health_check_before_validating_service_uid
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An older agent may have accepted a service that has a local user's uid.
+    """An older agent may have accepted a service whose uid belongs to a user of the host.
 
-    While the upgraded agent is offline, an expiring lease makes it revisit all mounted services.
-    That must not start this service's health check.
+    That service's health check could read the user's files. So the upgraded agent must not start
+    the check, even when it is offline and a lease expiry makes it reprocess all services.
     """
     stolen_copy, clock = shared / "took", ManualClock.from_real_time()
     left = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)

@@ -69,7 +69,7 @@ def root() -> Iterator[Path]:
 
 
 def skip_mount_checks(_directory: int, path: str, **_options: bool) -> MountProof:
-    """Stand in for the mount verification `prove`, and report any directory as a secure mount."""
+    """Replace the agent's mount security check (`prove`): report every directory as secure."""
     return MountProof(path, (Check("nothing", Strength.SECURE, ""),))
 
 
@@ -94,7 +94,7 @@ def test_secret_file_name_with_dot_dot_cannot_escape_service_mount(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-20", without="agent/mounts/proof.py::prove")
-def test_agent_refuses_to_write_secrets_to_plain_directory(
+def test_agent_refuses_to_write_secrets_to_a_directory_that_is_not_a_tmpfs_mount(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (root / "red").mkdir()
@@ -127,7 +127,7 @@ def test_swappable_tmpfs_is_refused_unless_swap_is_allowed(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-25", without="agent/mounts/generations.py::Generations")
-def test_tmpfs_that_contains_unknown_file_is_refused(
+def test_agent_refuses_a_secrets_tmpfs_that_contains_a_file_it_did_not_write(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without this check, a file from a container image could pass for a secret."""
@@ -142,7 +142,7 @@ def test_tmpfs_that_contains_unknown_file_is_refused(
 
 
 @pytest.mark.control("T-26", without="agent/session/holdings.py::AssignmentState")
-def test_agent_ignores_assignment_snapshot_older_than_its_current_state(
+def test_agent_ignores_an_outdated_list_of_its_assigned_services(
     monkeypatch: pytest.MonkeyPatch,
 ):
 
@@ -157,7 +157,7 @@ def test_agent_ignores_assignment_snapshot_older_than_its_current_state(
 
 
 @pytest.mark.control("T-33", without="agent/session/lease.py::Lease")
-def test_offline_agent_wipes_leased_file_when_lease_expires(
+def test_offline_agent_wipes_a_secret_file_when_its_lease_expires(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
 
@@ -248,7 +248,7 @@ async def test_world_writable_rotation_hook_is_not_run(
 async def test_command_of_removed_service_does_not_run_in_new_service_of_same_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """If services were matched by name, not id, the command could read the new one's secrets."""
+    """Otherwise a removed service's pending command could read the new service's secrets."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
 
@@ -265,10 +265,10 @@ async def test_command_of_removed_service_does_not_run_in_new_service_of_same_na
 
 
 @pytest.mark.control("T-58", without="agent/workload/socket.py::WorkloadServer")
-async def test_reused_service_name_gets_new_socket_directory(
+async def test_service_that_reuses_a_removed_services_name_gets_a_new_socket_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a program that keeps the old directory open reaches the new service's socket."""
+    """Otherwise the removed service could reach the new socket through a directory it kept open."""
     config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
     first = replace(build_service_assignment("web", uid=os.geteuid()), gid=os.getegid())
 
@@ -316,7 +316,9 @@ async def test_slow_health_checks_do_not_block_other_checks(
 
 
 @pytest.mark.control("T-60", without="agent/programs/confinement/privileges.py::restriction")
-def test_service_command_cannot_exceed_its_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_that_agent_runs_for_a_service_cannot_exceed_its_memory_limit(
+    monkeypatch: pytest.MonkeyPatch,
+):
 
     def takes() -> int:
         command = [sys.executable, "-I", "-c", TAKES_TOO_MUCH]
@@ -332,7 +334,7 @@ def test_service_command_cannot_exceed_its_memory_limit(monkeypatch: pytest.Monk
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-77", without="agent/host/linux.py::forbid_tracing")
-def test_service_command_cannot_read_environment_of_same_uid_process(
+def test_sandboxed_command_cannot_read_environment_of_another_process_with_its_uid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
 
@@ -376,7 +378,7 @@ for _ in range(600):
 async def test_only_owning_uid_can_connect_to_spiffe_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every uid can enter the directory here, so only the socket's mode protects the socket."""
+    """The socket's file mode must keep other users out, even if they can enter its directory."""
 
     async def probe_socket(path: Path) -> list[str]:
         stop, bound = asyncio.Event(), asyncio.Event()

@@ -16,10 +16,10 @@ TYPED = b"'; ALTER ROLE red SUPERUSER; --"
 
 
 @pytest.mark.control("T-68", without="cluster/control/policy.py::check_hook_right")
-async def test_deployer_cannot_set_value_of_secret_with_rotation_hook(
+async def test_deployer_cannot_choose_the_value_of_a_secret_that_has_a_rotation_hook(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A rotation passes the old value to the hook, so a deployer could inject text into it."""
+    """The next rotation would pass that value to the hook, which would allow injection attacks."""
     rotating = RotationLab(lab)
     await rotating.initialise()
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))

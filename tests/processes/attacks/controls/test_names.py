@@ -17,10 +17,13 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.mark.control("T-64", without="cluster/control/rules/placement/placement.py::uid_seniority")
-async def test_service_cannot_displace_another_by_taking_its_uid(
+async def test_service_cannot_push_another_off_a_node_by_taking_its_uid(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If creation time decided uid conflicts, an older service could displace a running one."""
+    """Two services on a node cannot share a uid. The one that had the uid first must stay.
+
+    If the older service won instead, its owner could switch it to a victim's uid.
+    """
 
     async def attack(old: str, holder: str, uid: int) -> set[str]:
         await lab.create_service(old, uid=uid, is_global=True)
@@ -94,7 +97,7 @@ async def test_service_inspect_does_not_compute_placement_of_all_services(
 
 
 @pytest.mark.control("T-66", without="cluster/control/operations/rollouts.py::rollout_resource")
-async def test_reusing_service_name_does_not_reveal_earlier_rollouts(
+async def test_team_that_reuses_a_service_name_cannot_see_rollouts_of_the_previous_owner(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.create_service("pay", labels={"team": "blue"})

@@ -92,7 +92,7 @@ def build_caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
 
 
 @pytest.mark.control("T-27", without="cluster/control/callers.py::principal_of")
-async def test_operator_certificate_with_unrecorded_serial_is_refused(
+async def test_operator_certificate_is_refused_if_its_serial_number_is_not_in_the_store(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dan = build_caller(Kind.OPERATOR, "dan", serial=0xBAD)
@@ -189,7 +189,7 @@ async def test_retired_secret_version_is_not_assigned_to_nodes(
 
 
 @pytest.mark.control("T-36", without="cluster/dispatcher/assignments.py::is_about")
-async def test_health_report_about_secret_version_that_node_lacks_is_ignored(
+async def test_manager_ignores_health_report_for_a_secret_version_the_node_does_not_have(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, service_id, heard = await mount_service(lab, "db")

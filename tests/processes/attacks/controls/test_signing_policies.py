@@ -29,7 +29,9 @@ async def test_image_signature_counts_only_for_teams_that_the_signer_belongs_to(
 
 
 @pytest.mark.control("T-121", without="cluster/store/signing.py::secrets_referred_to")
-async def test_signing_policy_of_secret_applies_to_new_service_using_it(lab, signing, monkeypatch):
+async def test_new_service_inherits_the_image_signing_policy_of_its_secret(
+    lab, signing, monkeypatch
+):
     await signing.require("secret", "password", "release")
     await lab.services.create(
         lab.context(DEPLOYER), build_service_draft("web", "password", labels=RED, uid=None)

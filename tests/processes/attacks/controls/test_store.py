@@ -144,7 +144,7 @@ async def test_writing_back_an_old_node_record_does_not_undo_the_nodes_eviction(
 
 
 @pytest.mark.control("T-14", without="cluster/control/refusals.py::Refusals")
-def test_audit_entries_for_refusals_are_limited_per_minute(
+def test_audit_entries_for_refused_requests_are_rate_limited(
     clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
@@ -166,7 +166,10 @@ def test_audit_entries_for_refusals_are_limited_per_minute(
 async def replay_after_migration(
     stores: StoreFixture, before: bytes, directory: Path, fresh: Keyring
 ) -> NodeRecord:
-    """Migrate the store to keyring `fresh`, insert the old node record `before`, and read it."""
+    """Migrate the store, write an old encrypted node record into it, and try to read that record.
+
+    `before` is the old record, and `fresh` has the encryption keys of the migrated store.
+    """
     directory.mkdir()
     target = await SqliteEngine.open(directory / "store.db", ManualClock())
     source = engine_source(stores.engine, stores.keyring)

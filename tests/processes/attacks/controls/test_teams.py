@@ -39,7 +39,7 @@ async def test_team_member_allowed_only_to_use_a_secret_cannot_remove_it(
 @pytest.mark.control(
     "T-102", without="cluster/control/rules/secrets/references.py::check_team_change"
 )
-async def test_teams_access_to_a_secret_cannot_be_removed_while_its_service_uses_it(
+async def test_team_cannot_lose_access_to_a_secret_that_one_of_its_services_uses(
     lab: DispatchLab, team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the team would lose access, but its service would still receive new versions."""
