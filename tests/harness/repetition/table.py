@@ -253,16 +253,19 @@ ON_PROCESSES = {
 ELSEWHERE = {
     "compose adopt": (
         "processes/e2e/test_adopt.py",
-        "test_adopt_apply_delivers_the_secrets_and_a_second_run_changes_nothing",
+        "test_compose_adopt_delivers_passwords_as_secrets_and_is_idempotent",
     ),
-    "lab bundle": ("processes/e2e/test_lab.py", "test_bundle_runs_the_lab_without_a_network"),
+    "lab bundle": (
+        "processes/e2e/test_lab.py",
+        "test_lab_runs_from_its_offline_archive_without_a_network",
+    ),
     "lab reset": (
         "processes/e2e/test_lab.py",
         "test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files",
     ),
     "setup": (
         "systems/other_software/test_setup.py",
-        "test_running_setup_twice_with_or_without_the_remove_flag_changes_nothing_more",
+        "test_installing_and_uninstalling_with_setup_are_both_idempotent",
     ),
 }
 """The commands that need compose, a lab or a booted machine, with the test that runs each twice."""
