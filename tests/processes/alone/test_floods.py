@@ -43,7 +43,7 @@ ADDRESSES: Final = 24
 
 @pytest.fixture(scope="module", autouse=True)
 def descriptors() -> Iterator[None]:
-    """Raise this process's limit of file descriptors, so that it can open a flood's sockets."""
+    """Raise this process's file descriptor limit, so that tests can open very many connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     yield
@@ -63,7 +63,10 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def assert_still_serving(cluster: RunningCluster) -> None:
-    """Assert that a rotation arrives over the agent's existing session, and that status works."""
+    """Assert that the manager still delivers a rotated secret and responds to a status request.
+
+    The agent must receive the secret without having to reconnect.
+    """
     sessions = cluster.agents[0].text().count("link.opened")
     number = cluster.rotate("held", b"new")
     value = b"value-%d" % number
@@ -90,7 +93,10 @@ def count_logged_refusals(manager: ManagerProcess) -> int:
 
 
 def fetch_refusal_counts(cluster: RunningCluster, listener: str) -> Counter[str]:
-    """Return a listener's refusals from the metrics, counted by reason."""
+    """Return how many requests or connections a manager's `listener` has refused, per reason.
+
+    The numbers come from the metric `strongroom_refused_total`.
+    """
     text = cluster.call("GET", "/metrics").body["value"].decode()
     return Counter(
         {
@@ -103,7 +109,10 @@ def fetch_refusal_counts(cluster: RunningCluster, listener: str) -> Counter[str]
 
 
 def open_connections(port: int, count: int, addresses: int) -> Iterator[socket.socket]:
-    """Yield non-blocking sockets that are connecting from several loopback addresses."""
+    """Start `count` connections to `port`, and yield each socket without waiting for it to connect.
+
+    To imitate several clients, the connections come from `addresses` different loopback addresses.
+    """
     for number in range(count):
         connection = socket.socket()
         connection.setblocking(False)

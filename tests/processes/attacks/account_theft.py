@@ -34,7 +34,10 @@ def key(shared: Path, victim: pwd.struct_passwd) -> Iterator[Path]:
 def build_thief_service(
     uid: int, gid: int, key: Path, took: Path, version: int = 1
 ) -> ServiceAssignment:
-    """Build a service whose health check and on-change command append `key` to the file `took`."""
+    """Build a malicious service that tries to steal the file `key`.
+
+    Its health check and its on-change command both append that file's content to the file `took`.
+    """
     script = f"umask 0; cat {key} >> {took}; echo tried >> {took}"
     return msgspec.structs.replace(
         build_service_assignment("red", ("a", version), uid=uid),

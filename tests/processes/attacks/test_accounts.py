@@ -26,7 +26,9 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-61")]
 async def test_agent_runs_no_commands_for_a_legacy_service_with_the_uid_of_a_host_user(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """Older managers let services take a host user's uid. Those services still get secrets."""
+    """Older managers allowed a service to have the uid of a user of the host. The agent still
+    delivers secrets to such a service, but running its commands would expose that user's files.
+    """
     stolen_copy = shared / "took"
     uid, gid = victim.pw_uid, victim.pw_gid
     async with run_agent_with(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:
@@ -57,7 +59,7 @@ async def test_agent_refuses_service_whose_uid_belongs_to_local_account(
 async def test_service_configured_with_a_host_account_runs_commands_as_that_account(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """The account is given by name, because its uid may differ between machines."""
+    """The service specifies the account by name, because its uid may differ between machines."""
     stolen_copy = shared / "took"
     admitted = msgspec.structs.replace(
         build_thief_service(OWN_UID, OWN_UID, key, stolen_copy),

@@ -49,7 +49,9 @@ def call_as(uid: int, path: Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.needs_root
 @pytest.mark.control("T-22", without="cluster/api/listener.py::bind_admin")
 def test_only_root_can_connect_to_admin_socket(cluster: RunningCluster) -> None:
-    """The directory's mode and the socket's mode each suffice to keep other users out."""
+    """The permissions of the socket and those of its directory must each keep other users out on
+    their own. To show that, the test makes each world-accessible in turn.
+    """
     path = cluster.managers[0].admin_socket
     modes = [(entry, entry.stat().st_mode & 0o777) for entry in (path.parent, path)]
     assert [mode for _, mode in modes] == [0o700, 0o600]

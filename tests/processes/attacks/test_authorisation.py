@@ -76,7 +76,10 @@ class ClusterWithCallers:
     rollout: str = ""
 
     def call_route(self, row: Row, caller: str) -> "ApiResponse | str":
-        """Call the row's route as `caller`. Return the response, or "tls" if TLS refused."""
+        """Send the API request that `row` of the authorisation table describes, as `caller`.
+
+        Return the response, or the string "tls" if the manager rejected the TLS connection.
+        """
         shown = self.callers[caller]
         named = caller if caller in row.allowed.split() else "admin"
         try:

@@ -111,7 +111,9 @@ async def test_truncated_or_changed_backup_is_refused(lab: BackupLab) -> None:
 async def test_backup_with_omitted_record_is_refused(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An attacker could drop a node's revocation, and recompute the file's checksum."""
+    """Otherwise an attacker could delete a record, such as a node's revocation, from a backup file.
+    The file's checksum does not prevent that, because anyone can recompute it.
+    """
     await lab.add_secret("db")
     path = await lab.create()
     parts = load_parts(path)
@@ -126,7 +128,9 @@ async def test_backup_with_omitted_record_is_refused(
 
 @pytest.mark.threat("T-84")
 async def test_backup_with_records_of_another_backup_is_refused(lab: BackupLab) -> None:
-    """An old record in a new backup could undo a revocation."""
+    """Otherwise an attacker could copy records from an older backup into a newer one, so that
+    restoring it would give a revoked node its access back.
+    """
     await lab.add_secret("db")
     old, new = load_parts(await lab.create("old")), await lab.create("new")
     mixed = load_parts(new)

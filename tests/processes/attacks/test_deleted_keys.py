@@ -19,7 +19,7 @@ pytestmark = pytest.mark.needs_root
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """Mount a new ext4 file system from an image file next to the mount point."""
+    """The mount point of a new ext4 file system, whose image file is `tmp_path/disk.img`."""
     image, mount_point = tmp_path / "disk.img", tmp_path / "disk"
     mount_point.mkdir()
     subprocess.run(["mkfs.ext4", "-q", image, "16M"], check=True)
@@ -41,7 +41,10 @@ def replace_seal_file(disk: Path) -> bytes:
 
 
 def save_context(disk: Path) -> bytes:
-    """Save an operator's login with a new private key; return a secret part of that key."""
+    """Save an operator's CLI login, which includes a new private key, on `disk`.
+
+    Return one line of the key's PEM text, so that a test can search the disk for it.
+    """
     files = ContextFiles(Settings(disk, None))
     key_pem = files.pending_key("lab")
     files.save(Context("lab", "admin", "admin", "lab", (), "", (), 0, 0, key_pem))

@@ -69,7 +69,11 @@ async def wait_for_descriptor_count(before: int) -> None:
 async def test_agent_socket_times_out_a_client_that_never_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The write timeout must apply even if only a small part of the response remains unsent."""
+    """Otherwise such a client would occupy one of the agent's file descriptors for ever.
+
+    The response is only slightly larger than the socket's buffer, because the timeout must apply
+    even when little is left to send.
+    """
     monkeypatch.setattr("strongroom.agent.workload.connection.REQUEST_TIMEOUT_S", 0.5)
     path = tmp_path / "s"
     with socket.socket(socket.AF_UNIX) as peer:
@@ -91,7 +95,7 @@ async def test_agent_socket_times_out_a_client_that_never_reads(
 
 @pytest.fixture
 def truncating_socket(tmp_path: Path) -> Iterator[Path]:
-    """A socket whose server truncates its first response and completes its second."""
+    """The path of a fake agent socket. Its first response is cut short; its second is complete."""
     path = tmp_path / "half.sock"
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(path))

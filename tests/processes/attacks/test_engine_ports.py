@@ -182,7 +182,10 @@ def test_manager_without_quorum_gives_nodes_no_secrets_leases_or_certificates(
 def assert_nothing_is_issued(
     cluster: RunningCluster, manager: ManagerProcess, thief: Credential
 ) -> None:
-    """Assert that the manager gives `thief` no secret, lease or certificate, by HTTP or session."""
+    """Assert that `manager` gives no secret, lease or certificate to the node credential `thief`.
+
+    Both the HTTP API and the WebSocket connection that agents use are tried.
+    """
     session = RawSession(manager, thief)
     session.send(build_hello())
     session.send(wire.LeaseRequest(2))

@@ -74,7 +74,7 @@ Tampering = Callable[["TamperingManager", int, wire.Values], wire.Values]
 
 
 class TamperingManager(TlsPeer):
-    """A fake manager that passes each `Values` message through a tampering function."""
+    """A fake manager that lets a test alter encrypted secret values before they are sent."""
 
     def __init__(self, bend: Tampering) -> None:
         super().__init__(build_service_assignment("red", ("a", 1), ("b", 1), uid=61_001))
@@ -90,7 +90,10 @@ class TamperingManager(TlsPeer):
         return self.bend(self, link, super()._values(link, services))
 
     def seal_for(self, link: int, node_id: str, session_id: str) -> wire.Values:
-        """Return the two test secrets' values, encrypted for the given node and session."""
+        """Return a message with the secrets `a` and `b`, encrypted for the given node and session.
+
+        `link` is the number of the agent connection whose public key is used.
+        """
         keys = (VersionKey("a", 1), VersionKey("b", 1))
         recipient = Recipient.choose(self.offered[link], node_id, session_id)
         return recipient.seal([(k, SecretBytes(make_version_value(k))) for k in keys], Entropy())
@@ -128,7 +131,7 @@ def seal_for_another_session(
 
 
 def seal_correctly(manager: TamperingManager, link: int, _message: wire.Values) -> wire.Values:
-    """Encrypt the values for the agent's own node and session, so that it must accept them."""
+    """Return untampered secret values, correctly encrypted for the agent's node and session."""
     return manager.seal_for(link, NODE_ID, f"s{link}")
 
 

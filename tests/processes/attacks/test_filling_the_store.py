@@ -65,7 +65,10 @@ def build_post(path: str, body: bytes) -> bytes:
 def test_thousands_of_refused_requests_add_few_store_entries(
     cluster: RunningCluster, insider: Insider
 ) -> None:
-    """To prove that it can detect growth, the test also checks that accepted writes add entries."""
+    """Otherwise a caller without write access could fill the store with records of its refusals.
+
+    To prove that it can detect growth, the test also checks that accepted writes add entries.
+    """
     auditor = enrol_operator(cluster, "auditor", "auditor")
     assert cluster.operator is not None
     api = cluster.managers[0].api

@@ -47,7 +47,11 @@ def root() -> Iterator[Path]:
 
 
 def read_freed_pages(root: Path, drop: Drop) -> bytes:
-    """Publish a value, remove it with `drop`, and return what its memory pages then contain."""
+    """Write a secret file to a tmpfs, remove it by calling `drop`, and return what is left in
+    memory.
+
+    A pipe keeps a reference to the file's memory pages, so they can be read after the removal.
+    """
     mount = ServiceMount.create_kernel(root, "red", 61_001, 61_001, 1_048_576, 64)
     mount.publish([File("db", SecretBytes(VALUE), None, None)])
     pages, into = os.pipe()

@@ -66,7 +66,7 @@ def cluster_health_check(cluster: RunningCluster) -> Iterator[None]:
 
 
 def build_connectors(cluster: RunningCluster) -> dict[str, Callable[[], socket.socket]]:
-    """Return a function that opens a connection for each HTTP listener, by the listener's name."""
+    """Map each of a manager's listeners (api, join, admin) to a function that connects to it."""
     manager = cluster.managers[0]
     assert cluster.operator is not None
     operator, anonymous = cluster.operator.context(), build_anonymous_credential(cluster).context()
@@ -240,7 +240,9 @@ def test_random_websocket_frames_end_an_agent_session_without_harming_the_manage
 def test_node_cannot_falsify_status_of_another_node_with_a_huge_acknowledgement(
     cluster: RunningCluster,
 ):
-    """A hostile node acknowledges 10,000 secret versions for a service on another node."""
+    """A hostile node reports an error and 10,000 received secret versions for a service that runs
+    on a different node. The status that the manager shows for that service must not change.
+    """
     keys = tuple(wire.VersionKey(f"{number:026}", number) for number in range(10_000))
     session = RawSession(cluster.managers[0], join_hostile_node(cluster))
     session.hello(held=keys)
@@ -386,7 +388,7 @@ def test_default_fastapi_error_handler_echoes_invalid_input() -> None:
     app: Any = FastAPI()  # its ASGI types and ours differ in name only
 
     async def create(body: dict[str, int]) -> None:
-        """Accept any body that passes validation."""
+        """Do nothing. This route exists only so that FastAPI validates a request body."""
 
     app.add_api_route("/", create, methods=["POST"])
     content = json.dumps({"valeu": CANARY}).encode()
@@ -404,9 +406,10 @@ def test_default_fastapi_error_handler_echoes_invalid_input() -> None:
 def send_request(
     cluster: RunningCluster, listener: str, method: str, path: str, body: bytes, number: int
 ) -> tuple[bytes, bytes]:
-    """Send a request, and return the response's body and headers.
+    """Send an HTTP request to the manager's `listener`, and return the response's body and headers.
 
-    `number` selects the source address on the join listener, to avoid its rate limit.
+    The join listener limits requests per client address, so each `number` connects to it from a
+    different loopback address.
     """
     head = f"{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n"
     sent = f"{head}content-length: {len(body)}\r\n\r\n".encode() + body

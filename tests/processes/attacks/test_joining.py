@@ -165,7 +165,9 @@ def b64(content: bytes) -> str:
 def test_only_first_manager_to_use_a_join_token_gets_the_root_encryption_key(
     cluster: RunningCluster,
 ):
-    """A replayed join request gets the same response, which only the first sender can decrypt."""
+    """An attacker who replays the first manager's join request may get the same response. That is
+    harmless, because the root key in it is encrypted for the first manager only.
+    """
     root_key = Insider.from_cluster(cluster).contents.root_key.reveal()
     token = create_token(cluster, "manager")
     joiner = Joiner(cluster, token, "m-new")
@@ -202,7 +204,7 @@ def test_only_first_manager_to_use_a_join_token_gets_the_root_encryption_key(
 
 @pytest.mark.threat("T-23")
 def test_no_private_key_is_logged_when_a_manager_joins(cluster: RunningCluster) -> None:
-    """Also checks that a second manager cannot join under the same name."""
+    """The test also checks that another manager cannot join under the name of the new manager."""
     manager = cluster.add_manager()
     cluster.join_manager(manager)
     contents = Insider.from_cluster(cluster).contents

@@ -63,14 +63,17 @@ WAIT = "import sys; print('ready', flush=True); sys.stdin.read()"
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    """A node in a directory that every uid can enter, so only the agent protects its files."""
+    """A running node whose files are under a directory that every user can enter.
+
+    A private parent directory would hide mistakes in the permissions that the agent sets.
+    """
     with reachable_directory() as directory:
         async with running_node(directory) as running:
             yield running
 
 
 async def run_outside(uid: int, script: str, *arguments: str) -> CommandResult:
-    """Run a Python script with a service's uid, but outside the sandbox."""
+    """Run a Python script as `uid`, without the sandbox in which the agent runs services."""
     identity = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
     return await run_plain([*identity, PYTHON, "-I", "-c", script, *arguments])
 
@@ -86,7 +89,9 @@ async def run_plain(command: list[str], cwd: Path | None = None) -> CommandResul
 @pytest.mark.threat("T-19")
 @pytest.mark.control("T-19", without="agent/programs/sandbox.py::exec_service")
 async def test_service_cannot_read_file_of_another_service(node: Node) -> None:
-    """The sandbox hides the file, and the file's permissions protect it outside the sandbox."""
+    """Inside a service's sandbox, the other service's secret file is not visible. A process with
+    the same uid outside the sandbox must be stopped too, by file permissions.
+    """
     path = str(node.mounts_root / "blue" / "db")
     assert "FileNotFoundError" in (await node.run_python("red", READ, path)).stderr
     assert "PermissionError" in (await run_outside(node.uids["red"], READ, path)).stderr
@@ -95,7 +100,9 @@ async def test_service_cannot_read_file_of_another_service(node: Node) -> None:
 
 @pytest.mark.threat("T-19")
 async def test_service_cannot_connect_to_socket_of_another_service(node: Node) -> None:
-    """The sandbox hides the socket, and its permissions protect it outside the sandbox."""
+    """Inside a service's sandbox, the other service's socket is not visible. A process with the
+    same uid outside the sandbox must be stopped too, by file permissions.
+    """
     path = str(node.workload.socket_path("blue"))
     assert "FileNotFoundError" in (await node.run_python("red", CONNECT, path)).stderr
     assert "PermissionError" in (await run_outside(node.uids["red"], CONNECT, path)).stderr
@@ -123,7 +130,10 @@ async def test_service_cannot_connect_to_control_socket_of_agent(node: Node) -> 
 
 
 async def find_service_pid(supervisor: int) -> int:
-    """Return the host's pid of the service's program, which is the supervisor's grandchild."""
+    """Return the pid, as the host sees it, of a service's sandboxed program.
+
+    `supervisor` is the pid of the process that started the sandbox, the program's grandparent.
+    """
     pid = supervisor
     for _ in range(2):
         children = Path(f"/proc/{pid}/task/{pid}/children")
@@ -149,9 +159,10 @@ async def test_service_cannot_read_secrets_of_another_through_proc(node: Node) -
 
 @pytest.mark.threat("T-19")
 async def test_service_cannot_use_ptrace_or_leave_its_namespaces(node: Node) -> None:
-    """To prove that the sandbox causes the refusals, the test also calls ptrace outside it.
+    """The service's sandbox must refuse these system calls. To prove that the refusal comes from
+    the sandbox and not from the host, the test also checks that ptrace works outside it.
 
-    Namespace calls need not succeed outside the sandbox, because the host may forbid them too.
+    Namespace calls get no such check, because some hosts forbid them anyway.
     """
     inside = json.loads((await node.run_python("red", SYSTEM_CALLS)).stdout)
     outside = json.loads((await run_outside(node.uids["red"], SYSTEM_CALLS)).stdout)

@@ -48,7 +48,9 @@ async def decrypt_with_old_keys(engine: Engine, root_key: SecretBytes, keyring: 
 async def test_old_root_key_decrypts_nothing_after_root_key_rotation(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The attacker is a former admin who kept an old key file, unlock key and copy of the store."""
+    """A former admin may have kept the store's old encryption keys. After the rotation, those keys
+    must decrypt no record in the store, whether it was written before or after the rotation.
+    """
 
     async def attack(name: str) -> bytes:
         (tmp_path / name).mkdir()

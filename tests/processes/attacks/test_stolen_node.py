@@ -47,7 +47,7 @@ OWN, OTHER = b"own-value-5f2c", b"other-value-81ab"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A cluster of two nodes with one secret each. The tests steal the key of n1."""
+    """A cluster with nodes n1 and n2, each with its own secret. Tests steal n1's private key."""
     with running_cluster(agents=2) as cluster:
         for node, service, value in (("n1", "red", OWN), ("n2", "blue", OTHER)):
             cluster.create_secret(f"{service}-secret", value)
@@ -76,7 +76,9 @@ def receive_until_snapshot(session: RawSession) -> list[wire.FromManager]:
 def test_stolen_node_key_fetches_only_secrets_of_that_node(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """Another node's secret and a missing secret get the same refusal."""
+    """A request for another node's secret must get the same error as one for a nonexistent secret.
+    Otherwise the thief could find out which secrets exist.
+    """
 
     def request_as_thief(service: str, secret: str) -> tuple[int, object]:
         response = request_secret(cluster, service, secret, stolen)
@@ -137,7 +139,9 @@ def test_forged_session_messages_reveal_no_secret_of_another_node(
 def test_node_cannot_rejoin_with_forged_signature(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """To rejoin through `/v1/return`, a node must sign its new CSR with its previous key."""
+    """A node that rejoins proves its identity by signing its certificate request with its previous
+    private key. Without that check, anyone with its public certificate could impersonate it.
+    """
     leaf = base64.b64encode(ssl.PEM_cert_to_DER_cert(extract_leaf_pem(stolen.chain_pem))).decode()
     csr = make_csr(new_key())
     signed = sign_return_request(key_from_pem(stolen.key_pem), csr)
@@ -163,7 +167,10 @@ def extract_leaf_pem(chain: bytes) -> str:
 
 
 async def serve_as_false_manager(scope: Scope, receive: Receive, send: Send) -> None:
-    """Record each request, respond with 200, and order any agent to wipe its files."""
+    """Impersonate a manager, as an ASGI application that records the path of each request.
+
+    HTTP requests get status 200. An agent that connects is ordered to erase its secrets.
+    """
     REQUESTED_PATHS.append(str(scope.get("path", scope["type"])))
     if scope["type"] == "websocket":
         await receive()
@@ -228,7 +235,9 @@ def test_cli_rejects_impostor_manager_that_presents_a_node_certificate(
 
 @pytest.mark.threat("T-10")
 def test_removed_node_is_disconnected_and_told_to_erase_its_secrets(cluster: RunningCluster):
-    """All of the node's connections end, although its certificate has not expired."""
+    """The node's certificate has not expired, so the manager itself must close every connection
+    that the node still has open, including idle ones.
+    """
     thief, _ = join_node(cluster, "n3")
     manager = cluster.managers[0]
     session, silent = (RawSession(manager, thief) for _ in range(2))
@@ -260,7 +269,9 @@ def test_removed_node_is_disconnected_and_told_to_erase_its_secrets(cluster: Run
 def test_stolen_node_certificate_is_refused_once_the_node_has_renewed_it_twice(
     cluster: RunningCluster,
 ):
-    """Managers accept only a node's newest two certificates."""
+    """Managers accept only a node's newest two certificates, so a stolen copy stops working after
+    two renewals, even if it has not expired.
+    """
     thief, _ = join_node(cluster, "n4")
     renewed = thief
     for turn in range(3):
@@ -271,7 +282,7 @@ def test_stolen_node_certificate_is_refused_once_the_node_has_renewed_it_twice(
 
 
 def renew_certificate(cluster: RunningCluster, credential: Credential) -> Credential:
-    """Open a session with `credential`, and return the renewed credential."""
+    """Connect to the manager as the node with `credential`; return a new certificate and key."""
     session = RawSession(cluster.managers[0], credential)
     session.hello()
     renewed = request_certificate(session, credential)

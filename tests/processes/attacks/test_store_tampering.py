@@ -80,7 +80,10 @@ async def flip_last_bit(lab: StoreFixture, key: bytes) -> int:
 
 
 def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
-    """Assert that reading node records fails; return whether all other records are intact."""
+    """Assert that reading node records from `store` raises IntegrityError.
+
+    Return True if node records are the only kind that the store reports as corrupt.
+    """
     assert store.view.secrets.get("s") is not None
     with pytest.raises(IntegrityError, match="'node'"):
         store.view.nodes.get(damaged)
@@ -179,7 +182,9 @@ class ForgingEngine(UnreliableEngine):
     async def transact(
         self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Forward the transaction, with the value for the victim key forged."""
+        """Pass the transaction to the real storage engine, but alter any value for the targeted
+        key.
+        """
         forged = tuple(
             Put(operation.key, self._forge(operation.value))
             if isinstance(operation, Put) and operation.key == self._victim

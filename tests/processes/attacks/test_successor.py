@@ -27,7 +27,7 @@ OWN, OTHER = b"red-value-6f21", b"blue-value-91c4"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and one agent."""
+    """A running cluster with one manager, which uses SQLite, and one agent."""
     with running_cluster(agents=1) as running:
         yield running
 
@@ -44,7 +44,9 @@ def shared() -> Iterator[Path]:
 def test_queued_command_never_runs_as_new_service_with_same_name(
     cluster: RunningCluster, shared: Path
 ) -> None:
-    """A service's on-change commands may still be queued when another team reuses its name."""
+    """A removed service's on-change commands may still be queued when another team creates a
+    service with the same name. If they ran as the new service, they could read that team's secrets.
+    """
     (agent,) = cluster.agents
     took, goes_on = shared / "took", shared / "goes-on"
     script = (
@@ -111,7 +113,9 @@ while True:
 def test_program_of_removed_service_cannot_read_secrets_of_new_service_with_same_name(
     cluster: RunningCluster,
 ) -> None:
-    """Both services have the same uid, so file permissions give no protection."""
+    """The removed service's program keeps running. The test gives the new service the same uid, so
+    that file permissions alone cannot keep that program out.
+    """
     (agent,) = cluster.agents
     cluster.create_secret("lingers-red", OWN)
     cluster.create_secret("lingers-blue", OTHER)
@@ -154,5 +158,8 @@ def build_exec_process(
 
 
 def find_supervisors(agent: AgentProcess) -> list[int]:
-    """Return the pids of the agent's running service commands: its fork server's children."""
+    """Return the pids of the processes that are running service commands for the agent.
+
+    The agent starts them through a fork server, so they are its grandchildren.
+    """
     return [pid for server in list_children(agent.pid) for pid in list_children(server)]

@@ -193,7 +193,9 @@ def sign_with(cluster: ClusterAuthority, node: Credential) -> Credential:
 def test_manager_accepts_client_certificate_chain_that_ends_at_its_intermediate_ca(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
-    """The manager's TLS trust store omits the root CA, so OpenSSL must allow partial chains."""
+    """The manager's TLS trust store has the intermediate CA, but not the root CA. Unless OpenSSL is
+    told to accept a chain that stops short of a root, it rejects every valid client.
+    """
     node = cluster.issue(Kind.NODE)
     with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert call(cluster, server, node).status == 200
@@ -236,7 +238,11 @@ def test_tls_1_2_is_refused(cluster: ClusterAuthority, manager: Credential) -> N
 def request_with_session(
     server: RunningListener, client: ssl.SSLContext, session: ssl.SSLSession | None
 ) -> tuple[bytes, bool, ssl.SSLSession | None]:
-    """Send a request; return the response's start, whether TLS resumed, and the new session."""
+    """Send an HTTPS request on a new connection that tries to resume the TLS session `session`.
+
+    Return the first bytes of the response, whether the session was resumed, and the connection's
+    TLS session.
+    """
     with (
         socket.create_connection(("127.0.0.1", server.port), timeout=30) as plain,
         client.wrap_socket(plain, server_hostname="m1", session=session) as connection,
@@ -254,7 +260,9 @@ def request_with_session(
 def test_client_certified_by_a_replaced_ca_cannot_resume_its_tls_session(
     cluster: ClusterAuthority, manager: Credential, tickets: int
 ) -> None:
-    """A resumed session skips the client certificate check, so session tickets must be off."""
+    """Resuming a TLS session skips the client certificate check. If the manager issued session
+    tickets, a client could therefore still connect after its CA is no longer trusted.
+    """
     later = cluster.create_control_authority()
     trusted = [later.to_der()[0]]
     probe = cluster.issue(Kind.MANAGER, "m1", authority=later)
@@ -313,7 +321,9 @@ def test_client_refuses_server_with_node_certificate(cluster: ClusterAuthority) 
 def test_client_refuses_server_without_manager_identity(
     cluster: ClusterAuthority, uris: list[str]
 ) -> None:
-    """The server's certificate has a valid CA and key usage, but not a manager's SPIFFE id."""
+    """A server certificate from the cluster's CA is not enough: its SPIFFE id must name a manager.
+    Otherwise the holder of any such certificate could impersonate a manager.
+    """
     false = cluster.forge(uris, uses=[SERVER])
     with run_listener(respond_ok, build_context_as(cluster, false)) as server:
         with pytest.raises(PermissionDenied):
@@ -325,7 +335,9 @@ def test_client_refuses_server_without_manager_identity(
 
 @pytest.mark.threat("T-08")
 def test_service_certificate_cannot_be_used_to_impersonate_a_manager(cluster: ClusterAuthority):
-    """Service certificates allow server authentication, but come from a different CA."""
+    """A service may use its certificate to run a TLS server. Clients must not mistake that server
+    for a manager, so they do not trust the separate CA that signs service certificates.
+    """
     service = cluster.issue(Kind.SERVICE, "red")
     with run_listener(respond_ok, build_context_as(cluster, service)) as server:
         with pytest.raises(Unavailable, match="certificate does not verify"):
@@ -353,7 +365,9 @@ def test_client_refuses_expired_manager_certificate(cluster: ClusterAuthority) -
 def test_ca_bundle_from_an_impostor_does_not_match_the_trusted_root_ca_digest(
     cluster: ClusterAuthority,
 ):
-    """A joining node fetches the CA bundle over an unverified connection, so it must check it."""
+    """A joining node downloads the cluster's CA certificates before it can verify the server. If it
+    did not compare them with the digest in its join token, it would send the token to an impostor.
+    """
     impostor = ClusterAuthority()
 
     async def give_bundle(scope: Scope, receive: Receive, send: Send) -> None:

@@ -80,7 +80,9 @@ def test_removed_unlock_key_no_longer_decrypts_the_managers_key_file(
 def test_manager_refuses_a_key_file_forged_from_the_public_part_of_its_unlock_key(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager that accepted the forged keys would serve a store that the attacker wrote."""
+    """A manager's key file holds the store's encryption keys. An attacker who could forge that file
+    could make the manager accept a store that the attacker wrote.
+    """
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     key = UnlockKey.generate(entropy)
     thief = UnlockKeyHalf(key.half.public_key, verifier=SecretBytes(bytes(32)))
@@ -108,8 +110,8 @@ async def test_manager_cannot_join_with_removed_unlock_key(
 ) -> None:
     """A joining manager receives the root encryption key, so it must have a current unlock key.
 
-    The store keeps a verifier of the cluster's first unlock key even after that key is removed. A
-    match with that verifier must not be enough to join.
+    The test uses the cluster's original unlock key. That key could be accepted by mistake, because
+    the store keeps a value for verifying it even after its removal.
     """
     other = UnlockKey.generate(founded.entropy).half
     stored = founded.store.view.cluster.rows[CLUSTER_ID]

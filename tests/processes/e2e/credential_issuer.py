@@ -23,7 +23,10 @@ echo "$call" | {python} -I {api} hook {base}/console
 
 
 class CredentialIssuer:
-    """The lab's sample external API, and a rotation hook that tests can pause at each action."""
+    """A sample external API that requires credentials, with a hook script that rotates them.
+
+    Tests can pause the hook at any step of a rotation.
+    """
 
     def __init__(self, base: Path) -> None:
         self.base = base
@@ -52,7 +55,7 @@ class CredentialIssuer:
         return subprocess.check_output(argv, text=True)
 
     def list_calls(self) -> list[str]:
-        """Return the hook's calls so far, each as `OPERATION ACTION`."""
+        """Return the operation id and action of each call of the rotation hook so far."""
         path = self.base / "calls"
         return path.read_text().splitlines() if path.exists() else []
 

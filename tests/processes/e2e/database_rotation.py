@@ -23,7 +23,7 @@ def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
 
 
 def rotate(cluster: RunningCluster) -> None:
-    """Start a rotation of db-password, and wait until the old password is retired."""
+    """Rotate the secret `db-password`, and wait until the rotation has finished successfully."""
     path = "/v1/secrets/db-password/rotation"
     cluster.ok("POST", path, {})
 

@@ -47,10 +47,10 @@ def _is_serving(machine: Machine, command: str) -> bool:
 
 
 def install_cluster(site: MachineNetwork) -> None:
-    """Follow the installation guides: set up a machine, reboot it, add two nodes and two managers.
+    """Install a cluster of three managers and two nodes with the commands in the manual.
 
-    These machines have no systemd, so the manual steps replace `strongroom setup`, which
-    test_setup.py covers.
+    `strongroom setup` needs systemd, which the simulated machines lack, so the equivalent
+    individual commands are run instead. test_setup.py covers `setup` itself.
     """
     first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
     nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
@@ -201,7 +201,7 @@ def ensure_manager(site: MachineNetwork, name: str) -> None:
 
 
 def serve_health_checks(site: MachineNetwork) -> None:
-    """Give each node an HTTP health endpoint and the health command `check-database`."""
+    """Give each node what the manual's health checks call: a web server and `check-database`."""
     for name in ("n1", "n2", "n3"):
         machine = site[name]
         machine.program("check-database", "#!/bin/sh\n! grep -q bad /run/secrets/db\n")

@@ -69,7 +69,10 @@ while True:
 
 
 class App(Process):
-    """A program of a service under `strongroom-agent exec` that prints JSON lines."""
+    """A mutual TLS test client or server, run as a service by `strongroom-agent exec`.
+
+    It prints its results as JSON lines.
+    """
 
     def __init__(
         self, cluster: RunningCluster, agent: AgentProcess, service: str, program: str, port: int

@@ -8,7 +8,10 @@ from tests.harness.release.releases import NEW, ReleaseCluster, ReleaseShell
 
 
 def restore(site: ReleaseCluster, backup: Path, name: str) -> ReleaseShell:
-    """Kill the manager, delete its data, restore the backup, and return the new admin's shell."""
+    """Kill the manager, delete its data, and restore `backup` on it.
+
+    Return a shell that is logged in as the restored cluster's admin.
+    """
     manager = site.cluster.managers[0]
     manager.kill()
     shutil.rmtree(manager.base / "data")

@@ -32,7 +32,10 @@ _NUMBERS = count()
 
 @dataclass
 class RightsSite:
-    """A cluster with an identity provider and an admin's shell, whose home has all key files."""
+    """A cluster for tests of access rights, with a single sign-on provider and an admin's shell.
+
+    Key files and token files are kept in that shell's home directory.
+    """
 
     cluster: RunningCluster
     provider: SigningProvider
@@ -92,7 +95,11 @@ class RightsSite:
         return set(filter(opens, key_files))
 
     def try_unlock(self, key_file: str) -> bool:
-        """Restart the manager; return whether `key_file` unlocks it. It always ends unlocked."""
+        """Restart the manager, and return whether the key in `key_file` unlocks it.
+
+        If that key fails, unlock the manager with the cluster's own key, so that the test can go
+        on.
+        """
         (manager,) = self.cluster.managers
         manager.stop()
         manager.start()

@@ -190,7 +190,9 @@ def test_adopt_refuses_a_second_compose_project_with_the_same_directory_name(age
 @pytest.mark.threat("T-126")
 @pytest.mark.control("T-126", without="cluster/features/adopt/project.py::run_program")
 def test_adopt_errors_contain_no_secret_value(run, tmp_path, monkeypatch, capfd):
-    """docker compose would print the password if `adopt` did not capture its standard error."""
+    """`compose adopt` runs docker compose, whose error message for a malformed `.env` file quotes
+    the password in it. So `adopt` must not pass that message on to the user.
+    """
     broken = write_project(tmp_path / "broken")
     assert "number 1 names nothing" in run("compose", "adopt", broken, "--include", PASSWORD)[1]
     (broken / ".env").write_text(f'DB_PASSWORD="{PASSWORD}\n')
@@ -247,7 +249,9 @@ def test_rerun_of_compose_adopt_applies_an_edited_database_url_but_no_edited_pas
 def test_compose_adopt_merges_two_secrets_only_if_their_values_are_known_to_match(
     admin, agent, run, tmp_path, monkeypatch
 ):
-    """Merging unequal secrets could give a database client the superuser's new password."""
+    """Two secrets that were equal when imported may differ now, because one was rotated. Merging
+    them could then give an ordinary database client the superuser's new password.
+    """
     news = write_project(tmp_path / "news", "c4n4ry/url")
     apply = ("compose", "adopt", news, "--apply")
     assert "have the same value" in run(*apply)[1]
@@ -382,7 +386,9 @@ def test_compose_adopt_turns_its_restart_on_change_flag_into_a_volume_option(
 
 
 def test_commands_suggested_by_adopt_work_from_another_directory(admin, agent, tmp_path, run):
-    """The commands must also work with an existing compose override and a space in the path."""
+    """`compose adopt` prints commands for the user to run next. They must work even if the compose
+    project's path contains a space, and the project already has a `compose.override.yaml`.
+    """
     wiki = write_project(tmp_path / "my files/wiki", "c4n4ry/url")
     (wiki / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
 

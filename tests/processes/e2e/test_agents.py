@@ -21,7 +21,7 @@ from tests.processes.e2e.reading_service import PYTHON, Service
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and one agent."""
+    """A running cluster with one manager, which uses SQLite, and one agent."""
     with running_cluster(agents=1) as running:
         yield running
 
@@ -267,7 +267,9 @@ def test_a_stopped_agent_keeps_the_files_of_its_services(
 
 
 def test_agent_join_can_be_retried_after_it_fails_to_write_to_stdout(cluster: RunningCluster):
-    """A join that cannot print the node's id has still joined the node, so a retry must succeed."""
+    """`strongroom-agent join` prints the node's id last. If printing fails, it exits with an error
+    although the node has joined. A user who then repeats the command must not be refused.
+    """
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     argv = [
         cluster.agents[0].argv[0], "join", "--name", "unheard",

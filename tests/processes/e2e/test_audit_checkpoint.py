@@ -12,7 +12,10 @@ from tests.harness.clusters.running import empty_cluster
 
 @pytest.mark.threat("T-55")
 def test_audit_checkpoint_reveals_that_manager_data_was_replaced_by_an_older_copy(tmp_path: Path):
-    """An older copy has a valid audit log too, so only a checkpoint kept elsewhere exposes it."""
+    """An older copy of the data has a shorter but valid audit log, so the log alone reveals
+    nothing. A checkpoint, which is a signed record of where the log ended, shows that entries are
+    missing.
+    """
     with empty_cluster() as cluster:
         manager = cluster.add_manager()
         admin = CommandLine(cluster.base / "admin")

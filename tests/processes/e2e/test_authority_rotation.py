@@ -15,7 +15,7 @@ ROTATION_TIMEOUT_S = 600.0
 
 
 def read_trusted_key_ids(agent: AgentProcess) -> set[bytes]:
-    """Return the key ids of the CAs in the `ca.crt` of service red on this node."""
+    """Return the key ids of the CAs that the service `red` trusts (its `ca.crt`) on this node."""
     found = agent.read("red", "ca.crt")
     assert found is not None
     return {
@@ -27,7 +27,9 @@ def read_trusted_key_ids(agent: AgentProcess) -> set[bytes]:
 @pytest.mark.threat("T-93")
 @pytest.mark.long
 def test_mutual_tls_never_fails_during_a_workload_ca_rotation() -> None:
-    """Afterwards no node trusts the old CA, not even the node that was offline."""
+    """Two programs keep connecting to each other while the CA that signs their certificates is
+    replaced. A third node is offline meanwhile, and must switch to the new CA when it returns.
+    """
     with empty_cluster("etcd") as cluster:
         cluster.initialise(3, service_ttl_s=TTL_S)
         near, far, away = (cluster.add_agent() for _ in range(3))

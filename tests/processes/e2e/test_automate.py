@@ -16,7 +16,11 @@ LONGEST_PAUSE_DAYS = 5
 
 
 class Job(CommandLine):
-    """The shell of a CI job: an enrolled operator, the provisioning script and its input files."""
+    """A shell that imitates a CI job, with its own operator login.
+
+    Its home directory has the example provisioning script from automate.md, and that script's input
+    files.
+    """
 
     def __init__(self, cluster):
         scripts = cluster.base / "bin"
@@ -75,7 +79,9 @@ def type_line(shell, line):
 
 
 def test_rerun_of_provisioning_script_with_the_same_input_adds_no_secret_version():
-    """With a duplicate version, a rollback would not restore the previous value."""
+    """If a rerun stored the same value as a new version, `secret rollback` would go back to that
+    same value, and not to the value before it.
+    """
     with running_cluster(agents=1) as cluster:
         job = Job(cluster)
         job.provision()
@@ -94,7 +100,11 @@ def test_rerun_of_provisioning_script_with_the_same_input_adds_no_secret_version
 
 
 def go_to_day(cluster, clock, day):
-    """Set all fake clocks to `day`, and restart the daemons, whose timers do not see the jump."""
+    """Set the cluster's fake clock to `day` days from now.
+
+    The manager and the agent are restarted, because their running timers would not notice the
+    change.
+    """
     (manager,), (agent,) = cluster.managers, cluster.agents
     agent.stop()
     agent.lose_power()
@@ -108,7 +118,9 @@ def go_to_day(cluster, clock, day):
 
 @pytest.mark.long
 def test_provisioning_script_keeps_working_for_90_days_by_renewing_its_certificate(tmp_path):
-    """The script must report each renewal on standard error."""
+    """The manual's example script logs in with an operator certificate that would expire during
+    that time. It must renew the certificate unattended, and report each renewal on standard error.
+    """
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job, renewals = Job(cluster), 0

@@ -118,7 +118,9 @@ def test_import_examples_print_the_documented_output(site: CommandLineSite) -> N
 
 
 def test_documented_commands_for_exporting_secrets_return_the_stored_values(site: CommandLineSite):
-    """A generated password is read through a service, exported, and imported under a new name."""
+    """The test follows the manual to read a generated password, export it, and import it under a
+    new name. The imported copy must equal the original.
+    """
     admin, printed = site.admin, {}
     memory = f"/dev/shm/{site.cluster.base.name}"
     for command in read_page_commands("secrets#read-a-value") + read_page_commands(
@@ -305,7 +307,10 @@ def test_commands_create_deliver_rotate_and_remove_a_secret(site: CommandLineSit
 def test_exit_codes_distinguish_refusal_bad_usage_and_unreachable_manager(
     site: CommandLineSite,
 ) -> None:
-    """Exit code 4, for a rollout that does not finish in time, is tested in test_waiting.py."""
+    """A refused request exits with 1, bad usage with 2, and an unreachable manager with 5.
+
+    Exit code 4, for a rollout that does not finish in time, is tested in test_waiting.py.
+    """
     admin = site.admin
     assert "secret ls" in admin.refused(1, "secret", "inspect", "nothing")
     assert "--help" in admin.refused(2, "secret", "frobnicate")

@@ -26,7 +26,10 @@ REPORT = "stored data of kind secret failed its integrity check (map)"
 
 @pytest.fixture
 def cluster() -> Iterator[RunningCluster]:
-    """A cluster where service `web` uses `map`, the largest secret, and `api` uses `key`."""
+    """A cluster where service `web` uses the secret `map`, and service `api` uses the secret `key`.
+
+    Many labels make `map` the largest record, so tests can find it in the encrypted store.
+    """
     with running_cluster(managers=3, agents=1, engine="etcd") as running:
         shell = open_admin_shell(running)
         labels = (f"--label={number:064}={number:0128}" for number in range(32))
@@ -125,9 +128,11 @@ def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
 def test_healthy_managers_take_over_from_a_manager_with_corrupt_data(
     cluster: RunningCluster,
 ):
-    """A corrupt record replicates to all managers, but this test needs only one to be affected.
+    """The test needs exactly one manager that has seen corrupt data, but etcd replicates a corrupt
+    record to all of them.
 
-    So it repairs the record, and restarts the other managers, which then forget the corruption.
+    A manager remembers corruption until it restarts. So the test corrupts a record, repairs it, and
+    restarts every manager but one.
     """
     shell, (agent,) = open_admin_shell(cluster), cluster.agents
     damaged = wait_until(

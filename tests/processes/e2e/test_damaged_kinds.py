@@ -117,7 +117,7 @@ def filled() -> Iterator[PopulatedStore]:
 
 
 class DamageTrial:
-    """Runs a manager in this process on a copy of the populated store, and damages its records."""
+    """Runs an in-process manager on a copy of a sample store, whose records tests can corrupt."""
 
     def __init__(self, filled: PopulatedStore, directory: Path) -> None:
         self.filled = filled
@@ -188,7 +188,9 @@ class DamageTrial:
         return keyring.engine_key(kind, records[0].id if records else "forged")
 
     async def run_every_task(self, life: Lifecycle) -> None:
-        """Advance the clock until periodic work is due, and run each of the manager's tasks."""
+        """Advance the clock until the manager's periodic background jobs are due, and let each one
+        run.
+        """
         loop = asyncio.get_running_loop()
         assert isinstance(loop, DrivenLoop)
         self.clock.advance(timedelta(minutes=11))
@@ -200,7 +202,10 @@ class DamageTrial:
         assert not life.failed.is_set()
 
     async def find_refused_requests(self, phase: str) -> set[str]:
-        """Send each request as the admin; return those that are refused because of damage."""
+        """Send each API request in `REQUESTS` as the admin.
+
+        Return the names of the requests that the manager refuses because its store is corrupt.
+        """
         context, refused = self.filled.admin.context(), set()
         for name, (method, path, body) in REQUESTS.items():
             try:
@@ -227,7 +232,7 @@ class DamageTrial:
 
 
 async def assert_damage_reported(life: Lifecycle, kind: str) -> None:
-    """Assert that the admin socket's status and the metrics report the damaged record."""
+    """Assert that the manager's status and metrics both report a corrupt record in its store."""
     status: Any = await life.status()
     assert status["state"] == "serving"
     assert status["ready"] is False

@@ -140,10 +140,10 @@ def set_up_existing_database(server: PostgreSQL) -> None:
 
 
 def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> None:
-    """Create a secret with a rotation hook, and a service with a template of the database URL.
+    """Create the secret `db-password`, which rotates on a schedule, and a service that uses it.
 
-    First check that `hook test` rejects the database role's existing password as the secret's
-    value.
+    The service gets a database URL with the password filled in. Beforehand, check that `hook test`
+    reports a problem if the secret holds the password that the database already used.
     """
     cluster.create_secret("db-password", b"first")
     assert "is an ordinary password" in cluster.ok("POST", "/v1/hooks/db/test")["problem"]
@@ -161,7 +161,9 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 
 @pytest.mark.long
 def test_login_with_templated_database_url_never_fails_during_scheduled_rotations() -> None:
-    """The test starts no rotation itself: it advances the manager's clock until one is due."""
+    """A client keeps logging in to PostgreSQL with a URL into which the current password is filled.
+    The test triggers each rotation by advancing the manager's clock until the rotation is due.
+    """
     require_faketime()
     with run_postgresql() as server, empty_cluster("sqlite") as cluster:
         set_up_existing_database(server)

@@ -43,7 +43,10 @@ def run_script(user, script, before=(), stdin=b"", flags=()):
 
 
 def start_idle(user, prepare=""):
-    """Start `strongroom dev` with a command that blocks; return the process and its directory."""
+    """Start a `strongroom dev` cluster that runs the shell code `prepare` and then stays idle.
+
+    Return the `dev` process and the cluster's temporary directory.
+    """
     script = f'{prepare}\nsleep 600 & echo "$STRONGROOM_DEV"; exec cat'
     process = user.start(STRONGROOM, "dev", "-q", "--", "sh", "-ec", script)
     directory = process.stdout.readline().decode().strip()
@@ -228,7 +231,11 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 @pytest.mark.needs_root
 def test_dev_cluster_isolates_services_only_if_their_tmpfs_cannot_be_swapped(user):
-    """On a kernel without the `noswap` mount option, swap must therefore be turned off."""
+    """To isolate services, `strongroom dev` needs a tmpfs for each that is never swapped to disk.
+
+    The test imitates a kernel without the `noswap` mount option. With swap on, `dev` must warn that
+    there is no isolation and suggest `swapoff`. With swap off, it must isolate services.
+    """
     script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
     done = run_script(user, script, without_noswap(user.home, has_swap=True))
     assert done.returncode == 0, done.stderr

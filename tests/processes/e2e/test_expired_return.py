@@ -25,7 +25,10 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def _set_clock_offset(process: Process, offset: str) -> None:
-    """Shift a process's clock from its next start on. A manager's etcd keeps the real time."""
+    """Make `process` run with its clock shifted by `offset` when it is next started.
+
+    The etcd process that a manager starts is not affected.
+    """
     process.env |= {
         "LD_PRELOAD": str(require_faketime()),
         "FAKETIME": offset,

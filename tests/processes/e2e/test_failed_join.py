@@ -31,7 +31,10 @@ sys.exit(main())
 
 
 def add_manager(cluster, fault):
-    """Start an empty manager with an injected fault; return it and the body of its join request."""
+    """Start a new manager that has not joined yet, with the failure `fault` injected into its code.
+
+    Return the manager, and the request body that will tell it to join the cluster.
+    """
     manager = cluster.add_manager()
     manager.stop()
     argv = manager.argv

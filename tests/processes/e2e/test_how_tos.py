@@ -48,7 +48,7 @@ def site() -> Iterator[MachineNetwork]:
 
 
 def fill_placeholders(site: MachineNetwork, story: Story, command: str) -> str:
-    """Return a command with its placeholders filled in."""
+    """Replace the placeholders in a command from the manual with the values from `story`."""
     for placeholder, replacement in story.instead.items():
         if placeholder in command:
             command = command.replace(placeholder, replacement(site))
@@ -139,7 +139,9 @@ def test_tables_that_map_documented_commands_to_their_tests_have_no_stale_entrie
 
 
 def test_manual_sections_that_tests_refer_to_exist() -> None:
-    """Otherwise, a moved section would be noticed only when the long tests run."""
+    """Some slow tests run the commands in named sections of the manual. Without this quick check, a
+    renamed or moved section would be noticed only when those tests run.
+    """
     for file in (ROOT / "tests").rglob("*.py"):
         for place in NAMED_PLACE.findall(file.read_text()):
             assert read_page_commands(place), (file, place)

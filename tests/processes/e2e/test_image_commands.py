@@ -31,7 +31,10 @@ esac
 
 @pytest.fixture(scope="module")
 def shell():
-    """An admin's shell that also has the login and signing key of `rita`, of the team `release`."""
+    """An admin's shell, which can also run commands as the operator `rita`.
+
+    She belongs to the team `release`, and has an SSH key for signing container images.
+    """
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         made = CommandLine(cluster.base / "shell")
@@ -95,7 +98,11 @@ def test_image_signature_stays_valid_until_the_user_confirms_its_withdrawal(shel
 
 
 def test_rebuilt_image_stays_allowed_until_all_its_signatures_are_withdrawn(shell, tmp_path):
-    """This test fakes the `docker` command. Those in tests/systems/new_docker use real Docker."""
+    """Rebuilding an unchanged image gives it a new index digest but the same manifest, so a
+    signature of any earlier build also covers the new build.
+
+    This test fakes the `docker` command. The tests in tests/systems/new_docker use real Docker.
+    """
     (tmp_path / "docker").write_text(DOCKER)
     (tmp_path / "docker").chmod(0o755)
 
@@ -120,7 +127,11 @@ def test_rebuilt_image_stays_allowed_until_all_its_signatures_are_withdrawn(shel
 
 
 def test_image_signatures_stay_valid_after_their_signing_key_is_removed(shell):
-    """Also checks signing with a passphrase-protected SSH key, directly and through ssh-agent."""
+    """Signatures become invalid only when `image withdraw` is run.
+
+    The test also checks signing with a passphrase-protected SSH key, directly and through
+    ssh-agent.
+    """
     signer = SshSigner(shell.home / "locked-key", "ecdsa", passphrase="open sesame")
     add = (*RITA, "operator", "signing-key", "add", "-", "-q")
     assert shell.ok(*add, stdin=signer.public_key.encode()).strip() == signer.fingerprint
@@ -187,7 +198,7 @@ def test_signatures_that_are_altered_or_from_unknown_keys_are_refused_and_audite
     assert not is_admitted(shell, image)
 
     def count_refusals():
-        """Count refused signatures in the audit log, where one entry may stand for several."""
+        """Return how many image signatures were refused, by summing the counts in the audit log."""
         lines = shell.ok("audit", "query", "--format=json").splitlines()
         return sum(json.loads(line)["count"] for line in lines if "_signature: " in line)
 

@@ -43,7 +43,11 @@ def build_env_file(prefix, count, **changed):
 
 
 def import_and_count(shell, content, *flags):
-    """Run `secret import`; return the number of secrets per result, and of requests per route."""
+    """Run `secret import` on `content`, and return two counters.
+
+    The first counts secrets by outcome, such as "created". The second counts the command's HTTP
+    requests by API path.
+    """
     done = shell.run("secret", "import", "-", "--verbose", "--format=json", *flags, stdin=content)
     assert done.code == 0, done
     requests = (line for line in done.stderr.splitlines() if "by other means" not in line)
@@ -52,7 +56,10 @@ def import_and_count(shell, content, *flags):
 
 
 def test_import_batches_requests_and_detects_changed_values(admin, red):
-    """`secret import` sends one extra request, to ask whether the cluster can compare values."""
+    """The test counts the requests that `secret import` sends. Even a first import, which has
+    nothing to compare, sends one comparison request, to find out whether the cluster supports
+    comparisons.
+    """
     content, label = build_env_file("A", VALUES), "--label=team=red"
     first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
     assert import_and_count(red, content, label) == ({"created": VALUES}, first)
@@ -119,9 +126,9 @@ def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, r
 
 @pytest.mark.long
 def test_import_after_a_backup_restore_treats_every_secret_value_as_changed():
-    """Import needs the operator's original private key to recognise unchanged values.
-
-    After a restore, the operator must enrol again, and so has a different key.
+    """`secret import` can recognise an unchanged value only with the private key of the operator
+    who imported it. After a restore, that operator must enrol again and gets a new key, so the next
+    import recognises no value.
     """
     with running_cluster() as cluster:
         (manager,) = cluster.managers
@@ -228,7 +235,10 @@ def test_reimport_suggests_detaching_secrets_that_the_env_file_no_longer_sets(cl
 
 
 def test_cleanup_command_suggested_by_reimport_keeps_a_manually_attached_secret(cluster, admin):
-    """The secret must stay attached even if it is named like a variable that left the env file."""
+    """When a variable has been deleted from an env file, importing the file again suggests a
+    command that detaches the variable's secret from the service. That command must not detach a
+    manually added secret that happens to have the variable's name.
+    """
     assert run_import(admin, "ax", "A=1\ntoken=2\n").code == 0
     cluster.create_secret("token", b"added by hand")
     admin.ok("service", "update", "ax", "--secret-add=source=token,target=own", "--detach")

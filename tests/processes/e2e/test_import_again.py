@@ -74,7 +74,10 @@ def app(cluster, tmp_path, monkeypatch, capfd):
 
 @pytest.mark.threat("T-145")
 def test_url_imported_as_a_template_is_updated_when_its_password_is_rotated(app):
-    """Templates can be read back, so the URL's literal parts must be stored as secrets too."""
+    """`secret import --templates` turns a URL that contains a password into a template that refers
+    to the password's secret. The rest of the URL is stored in secrets too, because it may be
+    sensitive and operators can read templates.
+    """
     keys = ("DB_PASSWORD", "URL")
     assert "strongroom:" not in app.import_env(ENV, *keys, "--templates")
     assert app.read("URL") == build_url("c4n4ry")
@@ -113,7 +116,10 @@ def test_secret_reimported_as_a_template_keeps_its_file_mode_and_allowed_nodes(a
 
 
 def test_reimport_does_not_turn_a_manually_rotated_secret_into_a_template_by_default(app):
-    """`--rotate` forces the conversion, unless the service uses a fixed version of the secret."""
+    """Otherwise `secret import --templates` would replace a value that the user set by hand with
+    the outdated one from the env file. `--rotate` allows that replacement, unless the service uses
+    a fixed version of the secret.
+    """
     app.import_env(ENV)
     app.rotate("url", "by hand")
     assert "--rotate" not in app.import_env(ENV, "--templates")
@@ -163,7 +169,9 @@ def test_planted_template_steals_a_password_if_import_does_not_check_its_content
 
 
 def test_reimport_overwrites_a_rotated_secret_only_with_the_rotate_flag(app):
-    """After overwriting a secret, the import prints a command that restores the previous value."""
+    """Otherwise importing an old env file again would silently undo a rotation. With `--rotate`,
+    the import also prints a command that restores the overwritten value.
+    """
     app.import_env("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
     app.rotate("session-key", "fresh")
     for level in ("debug", "error"):

@@ -24,7 +24,7 @@ with stream_lines(["unix:" + sys.argv[1]], "POST", "/admin/join", body=sys.stdin
 
 
 def _join_until(manager: ManagerProcess, body: bytes, step: str) -> None:
-    """Start a join, and kill the joining manager when `step` begins."""
+    """Tell `manager` to join a cluster, and kill it when it reports the join step named `step`."""
     words = [sys.executable, "-c", _JOIN, str(manager.admin_socket)]
     pipe = subprocess.PIPE
     with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL) as child:
@@ -40,7 +40,11 @@ def _join_until(manager: ManagerProcess, body: bytes, step: str) -> None:
 
 
 def _resume_join(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, object]) -> bool:
-    """Restart and unlock the manager, or else repeat its join. Return whether it was repeated."""
+    """Restart a manager that was killed while joining, and complete its join.
+
+    Unlocking the manager may be enough. If it is not, send the join request `body` again. Return
+    whether that second request was needed.
+    """
     manager.start()
     key = {"unlock_key": cluster.unlock_key}
     steps = manager.admin_steps("/admin/unlock", key) if manager.state() == "locked" else []

@@ -67,7 +67,10 @@ def place() -> Iterator[LabSandbox]:
 
 
 def copy_lab_with_edit(directory: Path, file: str, before: str, after: str) -> Path:
-    """Copy the lab into `directory`, replace a text in one file, and return the new checkout."""
+    """Copy the project into `directory`, and return that directory.
+
+    In the copy of `lab/<file>`, the text `before` is replaced with `after`.
+    """
     shutil.copytree(REPOSITORY / "lab", directory / "lab")
     shutil.copytree(REPOSITORY / "strongroom", directory / "strongroom", symlinks=True)
     for name in (".tools", "agent", "cluster", "pyproject.toml"):
@@ -147,9 +150,9 @@ def mask_durations(text: str) -> str:
 
 
 def fetch_page_status(seen: str) -> int:
-    """Request the web page whose URL the lab printed, and return the HTTP status.
+    """Find the web UI's URL in the lab's output `seen`, request it, and return the HTTP status.
 
-    Like a browser, this connects to loopback without looking up the name under .localhost.
+    The URL's host ends in `.localhost`, so, like a browser, this connects to loopback without DNS.
     """
     found = re.search(r"http://(\w+\.localhost:(\d+))(/enter/\w+)", seen)
     assert found is not None
@@ -166,7 +169,9 @@ def join_lines(text: str) -> str:
 def test_lab_tour_warns_if_secret_files_can_be_swapped_to_disk(
     place: LabSandbox,
 ):
-    """The tour must still demonstrate that services cannot read each other's secrets."""
+    """The test imitates a machine with active swap and no `noswap` mount option. Despite the
+    warning, the tour must still demonstrate that services cannot read each other's secrets.
+    """
     command = place.command("--once", "--engine", "sqlite")
     done = run_to_completion([*without_noswap(place.root, has_swap=True), *command])
     printed = join_lines(done.stdout)
@@ -286,7 +291,9 @@ def test_lab_lists_its_scenarios_on_request_and_when_refusing_an_unknown_scenari
 
 
 def test_lab_started_by_make_suggests_make_commands(place: LabSandbox) -> None:
-    """An unsolved exercise causes make to print `Error 1`, so the lab explains that message too."""
+    """A learner who ran `make lab` must get hints of the form `make lab ARGS=...`. The lab must
+    also explain the `Error 1` that make prints when an exercise is not solved yet.
+    """
     done = run_to_completion(
         ["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")]
     )

@@ -20,9 +20,10 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def cluster(record_property) -> Iterator[RunningCluster]:
-    """A cluster with one node, whose memory-limited agent is stopped.
+    """A cluster with one node. Its agent is stopped, and will have limited memory once started.
 
-    The node has the small service `pay`, which a test's large services must not disturb.
+    The node already has a small service, `pay`, so that tests can check that adding very large
+    services does not disturb it.
     """
     with running_cluster(agents=1) as running:
         (agent,) = running.agents

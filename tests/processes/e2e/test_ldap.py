@@ -240,9 +240,10 @@ def test_backup_restore_suspends_ldap_sign_on_until_an_admin_reenables_it(site):
 @pytest.mark.threat("T-159")
 @pytest.mark.threat("T-161")
 def test_failed_ldap_logins_count_towards_one_limit_across_all_managers(tmp_path):
-    """The test also kills the manager that periodically checks users against LDAP.
+    """Otherwise an attacker could get more password guesses by trying each manager in turn.
 
-    Another manager must take over, and revoke the access of a user whose LDAP account is locked.
+    The test also kills the manager that periodically checks users against LDAP. Another manager
+    must take over, and revoke the access of a user whose LDAP account is locked.
     """
     with running_slapd(tmp_path) as server, running_cluster(3, engine="etcd") as cluster:
         admin = CommandLine(cluster.base / "admin")

@@ -52,7 +52,7 @@ def list_mounted_files(agent: AgentProcess) -> set[str]:
 
 
 def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
-    """Start a client, under the service's uid, that asks the agent for the secret `short`."""
+    """Start a process that asks the agent for the secret `short`, as the service `lab`."""
     directory = os.open(agent.run_dir / "workload" / "lab", os.O_PATH)
     try:
         return subprocess.Popen(
@@ -64,14 +64,18 @@ def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
 
 
 def read_response(client: "subprocess.Popen[bytes]") -> tuple[bool, bytes]:
-    """Wait for the client; return whether its request succeeded, and the response body."""
+    """Wait for a `request_secret` process; return whether it succeeded, and the response body."""
     out, _ = client.communicate(timeout=TIMEOUT_S)
     head, _, body = out.partition(b"\n")
     return bool(json.loads(head)["ok"]), body
 
 
 def has_lease_expired(agent: AgentProcess, lease_s: float) -> bool:
-    """Return whether `lease_s` has passed since the agent sent its last successful renewal."""
+    """Return whether more than `lease_s` seconds have passed since the agent last renewed its
+    lease.
+
+    The time counts from when the agent sent the renewal request.
+    """
     stored = json.loads((agent.run_dir / "lease.json").read_bytes())
     return time.clock_gettime(time.CLOCK_BOOTTIME) > float(stored["sent_s"]) + lease_s
 
@@ -81,7 +85,11 @@ def has_lease_expired(agent: AgentProcess, lease_s: float) -> bool:
 def test_offline_node_wipes_files_with_expired_leases_and_restores_them_on_reconnect(
     cluster: RunningCluster, relay: Relay
 ) -> None:
-    """An agent that was suspended when a lease expired must wipe the file as soon as it resumes."""
+    """A lease limits how long a node may keep a secret file without reaching a manager.
+
+    The test also suspends one agent until a lease has expired. That agent must wipe the file as
+    soon as it resumes.
+    """
     for name in FILES:
         cluster.create_secret(name, name.encode())
     wipe = {"on_lease_loss": "wipe"}

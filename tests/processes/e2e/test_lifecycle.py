@@ -114,8 +114,8 @@ def test_secret_cannot_be_removed_while_a_current_or_previous_service_spec_uses_
     )
 
 
-def test_names_that_differ_in_case_only_are_refused(cluster: RunningCluster) -> None:
-    """`Password` beside `password` would be one file on some systems."""
+def test_secret_names_that_differ_only_in_case_are_refused(cluster: RunningCluster) -> None:
+    """On a case-insensitive file system, secrets `Password` and `password` would share one file."""
     cluster.create_secret("cased", b"value")
     refused = cluster.call("POST", "/v1/secrets?name=Cased", b"value")
     assert refused.status == 409

@@ -13,11 +13,12 @@ RECOVER = ("store", "recover-quorum")
 
 
 @pytest.mark.threat("T-52")
-def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
-    """Recovery is refused if a quorum exists, the manager is locked, or the user does not confirm.
+def test_quorum_recovery_makes_the_surviving_manager_the_only_manager() -> None:
+    """Two of three managers are lost. After recovery, the node still has its secrets, a new manager
+    can join, and the lost managers cannot serve even if they are restarted.
 
-    After recovery, the agent keeps its files, the lost managers cannot serve, and a new manager can
-    join.
+    The test also checks that recovery is refused while a quorum exists, while the surviving manager
+    is locked, or if the user does not confirm it.
     """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         shell = CommandLine(cluster.base / "shell")
@@ -78,9 +79,9 @@ def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
 
 @pytest.mark.threat("T-136")
 def test_quorum_recovery_can_suspend_nodes_and_operators_until_an_admin_approves_them() -> None:
-    """The surviving manager may have missed a revocation, so recovery could revive revoked access.
-
-    The flag `--await-admission` prevents that.
+    """The surviving manager may have been offline when someone's access was revoked, so recovering
+    from its data could give that access back. With `--await-admission`, nodes and operators
+    therefore have no access until an admin has approved them again.
     """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
@@ -133,8 +134,9 @@ def test_quorum_recovery_can_suspend_nodes_and_operators_until_an_admin_approves
 
 
 def _restart_and_unlock(old: ManagerProcess, unlock_key: str) -> str:
-    """Restart a manager that quorum recovery removed; try to unlock it, and return the last
-    message.
+    """Restart a manager that quorum recovery removed from the cluster, and try to unlock it.
+
+    Return the error message, or the final progress report if unlocking succeeds.
     """
     old.start()
     last = old.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]

@@ -56,7 +56,9 @@ def test_no_write_fails_or_is_lost_while_managers_join(cluster: RunningCluster) 
 
 
 def test_client_reads_its_own_write_from_every_manager(cluster: RunningCluster) -> None:
-    """A client sends the last store revision it saw; a manager catches up before responding."""
+    """A manager's copy of the store may lag behind a write made through another manager. So the
+    client sends the last store revision that it saw, and the manager catches up before responding.
+    """
     first, second, third = cluster.managers
     for number in range(15):
         name = f"seen-{number}"

@@ -15,7 +15,10 @@ from tests.harness.servers.etcd_cluster import require_etcd
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite that knows etcd's path, and an agent with a mounted secret."""
+    """A cluster whose only manager uses SQLite, but is configured so that it can migrate to etcd.
+
+    Its one node has the secret `db`.
+    """
     with empty_cluster("sqlite") as cluster:
         cluster.manager_flags = ("--etcd", str(require_etcd()))
         cluster.initialise()
@@ -42,9 +45,8 @@ def _fetch_engine_kind(cluster: RunningCluster) -> str:
 
 
 def test_manager_killed_during_migration_loses_no_secret(cluster: RunningCluster) -> None:
-    """The manager is killed before, during and after the switch to etcd.
-
-    tests/servers/manager/storage/test_migration.py interrupts every step.
+    """The store is migrated from SQLite to etcd, and the manager is killed before, during and after
+    the switch. The other steps are interrupted in tests/servers/manager/storage/test_migration.py.
     """
     (manager,) = cluster.managers
     (agent,) = cluster.agents

@@ -77,7 +77,11 @@ def start_with_peers(machine, managers):
 
 
 def create_three_managers(site):
-    """Create a cluster of three managers. The first initially advertises an unreachable address."""
+    """Create a cluster of three managers, and return their machines.
+
+    The first manager starts by advertising an unreachable address. That address is corrected after
+    checking that a failed join explains how to do so.
+    """
     managers = [site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
     first = managers[0]
     create_cluster(first, "10.9.9.9", "etcd", [first])

@@ -27,7 +27,10 @@ def open_contexts(shell):
 
 
 def parse_suggested_commands(message, **placeholders):
-    """Split each command or flag that `message` suggests into words; fill in placeholders."""
+    """Return each command or flag that `message` quotes in backticks, as a list of arguments.
+
+    An argument that is a key of `placeholders` is replaced with its value.
+    """
     return [
         [placeholders.get(word, word) for word in shlex.split(quoted.removeprefix("strongroom "))]
         for quoted in re.findall("`([^`]*)`", message)
@@ -36,8 +39,11 @@ def parse_suggested_commands(message, **placeholders):
 
 @pytest.fixture(scope="module")
 def site():
-    """A cluster and its admin after a root CA rotation that the operator ada and the node
-    missed."""
+    """A cluster whose root CA has been replaced, and its admin's shell.
+
+    The operator `ada` and the cluster's only node still have certificates from before the
+    replacement.
+    """
     with empty_cluster() as cluster:
         cluster.initialise()
         node, admin = cluster.add_agent(), open_admin_shell(cluster)

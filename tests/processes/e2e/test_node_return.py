@@ -162,7 +162,9 @@ def test_nodes_can_rejoin_with_a_token_after_a_backup_restore_undoes_a_ca_rotati
 
 @pytest.mark.long
 def test_expired_nodes_rejoin_after_a_ten_year_old_backup_is_restored_at_a_new_address(site: Site):
-    """After ten years, the intermediate CAs have expired too, but the root CA has not."""
+    """After ten years, the nodes' certificates and the intermediate CAs have all expired. The nodes
+    can still rejoin, because the root CA that they trust is still valid.
+    """
     later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     later["LD_PRELOAD"] = str(require_faketime())
     site.create_cluster()

@@ -23,9 +23,9 @@ SERVER = f"trap 'sleep 0.3; echo stopped; exit' TERM; echo $TOKEN; {IDLE}"
 
 
 class Application:
-    """A test service with one secret, mounted as the file TOKEN.
+    """A test service called `name`, which gets a secret of the same name as the file TOKEN.
 
-    The secret has the service's name. The service's programs write to `log`.
+    Tests can start programs as this service, rotate the secret, and read the programs' output.
     """
 
     def __init__(self, cluster, stack, name, *flags):
@@ -283,7 +283,11 @@ def test_health_check_after_a_rotation_tests_the_restarted_program_not_the_old_p
 
 
 def test_several_rotations_while_a_program_is_stopping_cause_only_one_restart(create):
-    """If `exec` gets SIGTERM during that time, it must exit instead of restarting the program."""
+    """`strongroom-agent exec` can restart a program when its secret changes. A program that is slow
+    to stop must be restarted once, with the newest value.
+
+    If `exec` itself gets SIGTERM while the program is stopping, it must exit without a restart.
+    """
     app = create("busy", "--update-patience", "1s")
     stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
     program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)

@@ -124,7 +124,7 @@ def run_json(line: str) -> Any:
 
 @dataclass(frozen=True)
 class OldCluster:
-    """A cluster that was filled with old delivery receipts and audit records."""
+    """A cluster that looks long-used: its store has many old audit and secret delivery records."""
 
     cluster: RunningCluster
     receipts: int
@@ -138,7 +138,10 @@ class OldCluster:
 
 
 def generate_receipts(cluster: RunningCluster, count: int) -> Iterator[ReceiptRecord]:
-    """Yield delivery receipts spanning 80 days. The oldest is for a secret version still in use."""
+    """Yield `count` records of secret deliveries to node n1, spread over the last 80 days.
+
+    The oldest record is for a secret version that is still in use.
+    """
     node = cluster.node("n1")["id"], "n1"
     ids = {secret["name"]: secret["id"] for secret in cluster.ok("GET", "/v1/secrets")["secrets"]}
     first_s, step_s = time.time() - 80 * 86_400, 79 * 86_400 / count

@@ -33,7 +33,9 @@ def find_applied_events(agent: AgentProcess, request_id: str) -> list[dict[str, 
 
 
 def wait_for_applied_event(agent: AgentProcess, request_id: str) -> dict[str, Any]:
-    """Wait until the agent logs that it applied the request, and return that single event."""
+    """Wait until the agent logs that it applied the change with `request_id`; return that log
+    event.
+    """
     wait_until(lambda: find_applied_events(agent, request_id), "the agent tells of the request")
     (line,) = find_applied_events(agent, request_id)
     return line
@@ -42,7 +44,10 @@ def wait_for_applied_event(agent: AgentProcess, request_id: str) -> dict[str, An
 def run_for_request_id(
     manager: ManagerProcess, shell: CommandLine, *words: str, stdin: bytes = b""
 ) -> str:
-    """Run a command with -v; return the request id that both it and the manager's log show."""
+    """Run a CLI command verbosely, and return the id of the request that it sent.
+
+    The id must appear both in the command's output and in the manager's log.
+    """
     before = len(read_log(manager))
     done = shell.run(*words, "-v", stdin=stdin)
     assert done.code == 0, done.stderr
@@ -62,7 +67,7 @@ def query_audit(shell: CommandLine, request_id: str) -> list[dict[str, Any]]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and two agents."""
+    """A running cluster with one manager, which uses SQLite, and two agents."""
     with running_cluster(agents=2) as running:
         yield running
 
@@ -100,7 +105,10 @@ def test_request_id_of_a_command_appears_in_the_audit_and_the_agent_log(
 def test_rotation_to_a_generated_value_keeps_one_request_id_through_all_steps(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """A background job finishes the rotation later, and must reuse the command's request id."""
+    """A background job finishes the rotation that `secret rotate --generate` starts. If the job
+    used a new request id, an operator could not trace the rotation through the audit and agent
+    logs.
+    """
     manager, agent = cluster.managers[0], cluster.agents[0]
     cluster.create_secret("made", b"first")
     cluster.create_service("mill", UID + 1, "made", constraints=[f"node.name=={agent.name}"])

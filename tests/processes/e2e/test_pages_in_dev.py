@@ -23,7 +23,7 @@ PROMPT = "(strongroom dev) $ "
 
 
 def parse_steps(page):
-    """Yield each command of the page's transcripts, and the output that it quotes."""
+    """Yield each command in the console blocks of a Markdown page, with its documented output."""
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in re.split(r"^\$ ", re.sub(r"\\\n\s*", "", block), flags=re.MULTILINE)[1:]:
             command, _, quoted = step.partition("\n")
@@ -31,7 +31,7 @@ def parse_steps(page):
 
 
 def type_command(terminal, command):
-    """Return the output of a command, and whether it succeeded."""
+    """Type `command` into the terminal's shell; return its output and whether it exited with 0."""
     terminal.type(f"{command}\n")
     output = terminal.read_until(PROMPT).partition("\n")[2]
     terminal.type("echo $?\n")

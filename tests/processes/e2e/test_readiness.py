@@ -126,7 +126,7 @@ def check_locked_serving_and_full(
 
 
 def start_three_managers(cluster: RunningCluster) -> dict[str, MonitoringClient]:
-    """Start three managers that serve metrics."""
+    """Start three managers that serve metrics; return a monitoring client for each, by name."""
     monitoring = {}
     for port in find_free_ports(3):
         cluster.manager_flags = ("--metrics-listen", f"127.0.0.1:{port}")

@@ -32,7 +32,7 @@ def shell(cluster):
 
 @pytest.fixture
 def reloaded():
-    """The file to which a service's on-change command copies its secret."""
+    """A path to which a service's on-change command copies its secret, to show that it ran."""
     with tempfile.TemporaryDirectory() as directory:
         Path(directory).chmod(0o777)
         yield Path(directory, "reloaded")
@@ -85,7 +85,10 @@ def test_command_suggested_by_status_lets_a_second_manager_join_a_sqlite_cluster
 
 
 def fill_engine(manager, mebibytes):
-    """Fill etcd by repeatedly overwriting an unrelated key, whose old values etcd keeps."""
+    """Use up `mebibytes` MiB of etcd's storage by repeatedly overwriting a dummy key.
+
+    Each write takes more space, because etcd keeps a key's old values.
+    """
 
     async def overwrite(socket):
         channel = EtcdChannel(socket)

@@ -20,7 +20,10 @@ def list_nodes_with_file(cluster, service, target="prod-db"):
 
 
 def follow_section(shell, section):
-    """Run the commands of a section of teams.md. Each dry run must print the documented output."""
+    """Run the commands in a section of the manual page teams.md, and return the last one's output.
+
+    Each command with `--dry-run` must print the output that the page shows.
+    """
     for command in read_page_commands(f"teams#{section}"):
         printed = shell.ok(*shlex.split(command)[1:])
         if "--dry-run" in command:

@@ -99,7 +99,10 @@ def test_node_keeps_secrets_missing_from_a_restored_backup_until_replaced_or_dis
 
 
 def test_outdated_secret_from_a_backup_is_not_delivered_to_a_node_without_admin_consent() -> None:
-    """Consent is needed even if the node has wiped its newer value because a lease expired."""
+    """If a secret was rotated after the backup was made, a restore must not silently put its old
+    value back on nodes. That applies even to a node that has meanwhile erased the newer value,
+    because it was out of contact with the managers for too long.
+    """
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -146,7 +149,10 @@ def test_outdated_secret_from_a_backup_is_not_delivered_to_a_node_without_admin_
 
 
 def test_restored_cluster_revokes_a_database_role_created_after_the_backup_only_on_request():
-    """A restore may be only a drill, in which case the original cluster still uses that role."""
+    """A password rotation after the backup created a database role that the restored cluster has no
+    record of. The restore may be only a drill, with the original cluster still using that role, so
+    revoking it automatically could lock a live application out.
+    """
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
         write_hook_config(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))

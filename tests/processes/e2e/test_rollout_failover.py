@@ -55,7 +55,7 @@ def test_rollout_rolls_back_despite_a_manager_failover_at_every_step() -> None:
 
 
 def _wait_for_next_step(cluster: RunningCluster, rollout: str, step: int) -> dict[str, Any]:
-    """Wait until the rollout has left `step`, and return the rollout."""
+    """Wait until the rollout has moved on from step number `step`, and return its new status."""
 
     def fetch_if_advanced() -> dict[str, Any] | None:
         shown = cluster.ok("GET", f"/v1/rollouts/{rollout}")

@@ -23,15 +23,17 @@ POLICY = (
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite and three agents."""
+    """A running cluster with one manager, which uses SQLite, and three agents."""
     with running_cluster(agents=3) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    """An admin's shell. The global service `app` is healthy only if its secret starts with
-    `good`."""
+    """An admin's shell for a cluster in which the service `app` runs on every node.
+
+    The service's health check passes only if the value of its secret starts with `good`.
+    """
     shell = open_admin_shell(cluster)
     shell.ok("secret", "create", "credential", "-", stdin=b"good 1")
     shell.ok(
@@ -175,7 +177,7 @@ def _fetch_rollout(cluster: RunningCluster, rollout: str) -> dict[str, Any]:
 
 
 def _wait_for_next_step(cluster: RunningCluster, rollout: str, step: int) -> dict[str, Any]:
-    """Wait until the rollout has left `step`, and return the rollout."""
+    """Wait until the rollout has moved on from step number `step`, and return its new status."""
     found: dict[str, Any] = wait_until(
         lambda: (
             (shown := cluster.ok("GET", f"/v1/rollouts/{rollout}?wait=10&after={step}"))["step"]

@@ -11,14 +11,17 @@ from tests.harness.clusters.running import ManagerProcess, empty_cluster, wait_u
 
 
 def load_root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
-    """Return the root key in a manager's seal file."""
+    """Decrypt the manager's key file with `unlock_key`, and return the root encryption key."""
     key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
     return open_seal_file(manager.base / "data" / "seal", key)[0].root_key.reveal()
 
 
 @pytest.mark.threat("T-98")
 def test_secrets_are_delivered_during_a_root_key_rotation() -> None:
-    """The old root key is kept until a manager that was offline has received the new root key."""
+    """One manager is offline when the rotation of the root encryption key starts, and another is
+    killed during it. The rotation must wait for the first, and all managers must end up with the
+    new key.
+    """
     with empty_cluster("etcd") as cluster:
         cluster.initialise(3)
         agent = cluster.add_agent()

@@ -17,7 +17,10 @@ READER = 'while read -r _; do echo "$(cat "$0/db" 2>/dev/null)"; done'
 
 @contextmanager
 def run_reader(*words):
-    """Run a program; yield a function that makes it read its secret and returns the value."""
+    """Start the command `words`, which must print a secret each time it gets a line of input.
+
+    Yield a function that sends such a line and returns the printed value.
+    """
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd="/") as program:
 
         def read():

@@ -23,8 +23,10 @@ from tests.processes.e2e.credential_issuer import CredentialIssuer
 
 
 class Application(threading.Thread):
-    """A thread that keeps calling the API with the credential in a file, and records the
-    statuses."""
+    """A thread that imitates an application by calling a sample HTTP API in a loop.
+
+    It rereads its API key from a secret file for each call, and records the HTTP status codes.
+    """
 
     def __init__(self, file: Path, port: int) -> None:
         super().__init__()
@@ -48,7 +50,11 @@ class Application(threading.Thread):
 def run_cluster_with_hook(
     engine: str, managers: int
 ) -> Iterator[tuple[RunningCluster, CredentialIssuer]]:
-    """Yield a cluster and a credential issuer; assert at the end that no API call was refused."""
+    """Yield a cluster, and a sample external API whose key the cluster rotates through a hook.
+
+    Meanwhile, a client keeps calling that API with the key that its node has. On exit, assert that
+    none of those calls was refused.
+    """
     with empty_cluster(engine) as cluster:
         party = CredentialIssuer(cluster.base)
         party.write_hook()
@@ -121,7 +127,7 @@ def test_another_manager_finishes_the_rotation_of_a_killed_manager() -> None:
 
 
 def _wait_for_hook_parent(cluster: RunningCluster) -> ManagerProcess:
-    """Wait until a hook is running, and return the manager that started it."""
+    """Wait until a rotation hook's process is running, and return the manager that started it."""
     return wait_until(lambda: _find_hook_parent(cluster), "a hook runs")
 
 

@@ -46,7 +46,10 @@ import A=second b=new
 def test_program_in_a_private_mount_namespace_runs_until_its_secrets_tmpfs_is_replaced(
     tmp_path,
 ):
-    """Under systemd, `PrivateTmp=` or `ProtectSystem=` puts `exec` in a private mount namespace."""
+    """`strongroom-agent exec` stops its program when the service's tmpfs is replaced. It must
+    detect that, and raise no false alarm, in a private mount namespace too, because systemd creates
+    one for units with `PrivateTmp=` or `ProtectSystem=`.
+    """
     script = """
 mount --make-rshared /
 in_unit() { unshare --mount --propagation slave strongroom-agent exec --service shop "$@"; }

@@ -24,7 +24,10 @@ async def engine(stores: StoreFixture) -> WatchedEngine:
 
 @pytest.fixture
 async def lab(stores: StoreFixture, engine: WatchedEngine) -> DispatchLab:
-    """An in-process manager's business logic, including the part that sends secrets to agents."""
+    """A manager that runs inside the test process, so that tests can call its operations directly.
+
+    It includes the code that sends secrets to agents.
+    """
     lab = DispatchLab(stores, await stores.open("m1", engine=cast("Engine", engine)))
     await lab.initialise()
     return lab

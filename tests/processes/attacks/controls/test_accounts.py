@@ -46,7 +46,9 @@ async def test_health_check_cannot_read_file_of_local_account(
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without the agent's uid check, the health check copies the account's private file."""
+    """A service could ask for the uid of a user of the host. If the agent did not check uids, the
+    service's health check would run as that user, and could copy the user's private files.
+    """
     stolen_copy = shared / "took"
     service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
     async with run_agent_with(config, service) as manager:
@@ -84,7 +86,9 @@ async def test_old_agent_is_not_sent_health_checks_that_would_run_as_a_host_user
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Agent 0.1.0 runs a service's commands under any uid, so the manager must withhold them."""
+    """Agent 0.1.0 does not check whether a service's uid belongs to a user of the host. It would
+    run the health check as that user, which would let the service read the user's files.
+    """
     monkeypatch.setattr(NodeIds, "check", skip_id_check)
     stolen_copy = shared / "took"
     service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
@@ -129,8 +133,9 @@ async def test_upgraded_agent_runs_no_health_check_before_validating_service_uid
 ) -> None:
     """An older agent may have accepted a service whose uid belongs to a user of the host.
 
-    That service's health check could read the user's files. So the upgraded agent must not start
-    the check, even when it is offline and a lease expiry makes it reprocess all services.
+    If the upgraded agent resumed that service's health check, the check could read the user's
+    files. The test keeps the agent offline and lets a secret's lease expire, because that makes the
+    agent process its saved services again.
     """
     stolen_copy, clock = shared / "took", ManualClock.from_real_time()
     left = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)

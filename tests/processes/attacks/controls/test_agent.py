@@ -69,7 +69,7 @@ def root() -> Iterator[Path]:
 
 
 def skip_mount_checks(_directory: int, path: str, **_options: bool) -> MountProof:
-    """Replace the agent's mount security check (`prove`): report every directory as secure."""
+    """Stand in for the agent's check that a mount is safe for secrets, and accept any directory."""
     return MountProof(path, (Check("nothing", Strength.SECURE, ""),))
 
 
@@ -130,7 +130,7 @@ def test_swappable_tmpfs_is_refused_unless_swap_is_allowed(
 def test_agent_refuses_a_secrets_tmpfs_that_contains_a_file_it_did_not_write(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without this check, a file from a container image could pass for a secret."""
+    """Otherwise a service could mistake a file planted by a container image for a real secret."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / "db").write_bytes(b"planted")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -248,7 +248,9 @@ async def test_world_writable_rotation_hook_is_not_run(
 async def test_command_of_removed_service_does_not_run_in_new_service_of_same_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise a removed service's pending command could read the new service's secrets."""
+    """A service's command may still be waiting to run when the service is removed. If the agent
+    matched it to a service by name alone, it could read the secrets of another team's new service.
+    """
     with reachable_directory() as directory:
         async with running_node(directory) as node:
 
@@ -265,10 +267,12 @@ async def test_command_of_removed_service_does_not_run_in_new_service_of_same_na
 
 
 @pytest.mark.control("T-58", without="agent/workload/socket.py::WorkloadServer")
-async def test_service_that_reuses_a_removed_services_name_gets_a_new_socket_directory(
+async def test_new_service_does_not_inherit_socket_directory_of_removed_service_with_same_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise the removed service could reach the new socket through a directory it kept open."""
+    """A program of the removed service may still have the old directory open. If the agent reused
+    that directory, the program could reach the socket that serves the new service's secrets.
+    """
     config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
     first = replace(build_service_assignment("web", uid=os.geteuid()), gid=os.getegid())
 
@@ -295,7 +299,9 @@ async def test_service_that_reuses_a_removed_services_name_gets_a_new_socket_dir
 async def test_slow_health_checks_do_not_block_other_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Only a few checks run at once, so slow ones would starve the rest without a time limit."""
+    """The agent runs only a few health checks at once. A slow check must stop counting towards that
+    limit after a while, or a few hanging checks would keep all others from starting.
+    """
 
     async def last_begins() -> bool:
         scheduler, began = CommandScheduler(slot_s=0.01), []
@@ -405,7 +411,7 @@ async def test_only_owning_uid_can_connect_to_spiffe_socket(
 
 
 def connect_as(uid: int, path: Path) -> str:
-    """Connect to a socket as an unprivileged uid, and return "open" or "closed"."""
+    """Connect to a Unix socket as `uid`; return "open" on success, or "closed" if refused."""
     command = [sys.executable, "-I", "-c", CONNECTING, str(uid), str(path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     return done.stderr.strip()

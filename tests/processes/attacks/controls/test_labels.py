@@ -19,7 +19,9 @@ TYPED = b"'; ALTER ROLE red SUPERUSER; --"
 async def test_deployer_cannot_choose_the_value_of_a_secret_that_has_a_rotation_hook(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next rotation would pass that value to the hook, which would allow injection attacks."""
+    """The manager passes a secret's current value to the hook program at the next rotation. An
+    operator with only the deployer role could otherwise craft a value that injects commands there.
+    """
     rotating = RotationLab(lab)
     await rotating.initialise()
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))

@@ -20,9 +20,10 @@ from tests.unit.dispatcher.lab import DispatchLab
 async def test_service_cannot_push_another_off_a_node_by_taking_its_uid(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two services on a node cannot share a uid. The one that had the uid first must stay.
+    """If two services want the same uid on a node, the node keeps the one that had that uid first.
 
-    If the older service won instead, its owner could switch it to a victim's uid.
+    If it kept the service that was created first, the owner of an old service could displace any
+    newer service by switching to its uid.
     """
 
     async def attack(old: str, holder: str, uid: int) -> set[str]:

@@ -150,7 +150,9 @@ async def _do_nothing(*_: object, **__: object) -> None:
 async def test_manager_without_quorum_sends_no_secret_to_evicted_node(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager that is cut off has not heard of the eviction, so it must not trust its data."""
+    """A manager that is cut off from the others may not know that a node was evicted. If it relied
+    on its outdated copy of the store, it would keep sending secrets to that node.
+    """
     node_id = await lab.deploy_service("db")
     await ask(lab, node_id, "red", "db")
 

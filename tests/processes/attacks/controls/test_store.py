@@ -81,7 +81,9 @@ def decrypt_ignoring_tag(
 async def test_changed_byte_in_stored_record_is_detected(
     stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the authentication tag, an attacker with write access can rename a node."""
+    """If the manager did not verify each encrypted record's authentication tag, an attacker who can
+    write to the store could alter a record by flipping bits, for example to rename a node.
+    """
     store = await stores.open("m1")
     record = build_node("mary")
     await store.commit(Write((Create(record),)))
@@ -117,7 +119,10 @@ def test_encrypted_record_moved_to_another_storage_key_cannot_be_decrypted(
 
 
 async def replay_evicted_node(stores: StoreFixture, boot: str) -> SealedStore:
-    """Evict a node, write its old record back, and return the store that saw both writes."""
+    """Evict a node, then try to undo that by writing its earlier encrypted record back to storage.
+
+    Return the manager's store, once it has processed the replayed record.
+    """
     store = await stores.open("m1", boot)
     if store.view.nodes.get("n1") is None:
         await store.commit(Write((Create(build_node("thief")),)))
@@ -189,7 +194,9 @@ async def replay_after_migration(
 async def test_record_from_before_store_migration_cannot_be_decrypted_in_new_store(
     stores: StoreFixture, tmp_path: Path
 ) -> None:
-    """If the migration kept the encryption keys, a replayed old record could undo an eviction."""
+    """If the new store kept the old encryption keys, an attacker could write a node's old record
+    into it, and so undo the node's eviction.
+    """
     store = await stores.open("m1")
     await store.commit(Write((Create(build_node("thief")),)))
     before = (await stores.entry(stores.key(Kind.NODE, "n1"))).value
