@@ -24,7 +24,10 @@ from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, PastClock, StoreFi
 
 
 async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
-    """Return a full backup of a new cluster, an incremental backup, and their keys and values."""
+    """Create a sample cluster, and return a full backup, an incremental backup and a dictionary.
+
+    The dictionary has the keys that decrypt the backups, and the sample secrets' values.
+    """
     entropy = Entropy()
     life = Lifecycle(build_config(base), PastClock(), entropy)
     try:
@@ -72,7 +75,7 @@ async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
 
 
 def main() -> None:
-    """Write sample backups and their keys to files named after the given release."""
+    """Write sample backups and their keys to files named after the version on the command line."""
     (version,) = sys.argv[1:]
     name = f"backup_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:

@@ -216,7 +216,10 @@ async def _create_and_count(base: Path) -> tuple[str, dict[str, int]]:
 
 
 def main() -> None:
-    """Write the zipped data directory, and a JSON file with its key and expected contents."""
+    """Save a sample manager data directory as a zip file, for testing later releases against it.
+
+    A JSON file beside it has its unlock key and its expected contents.
+    """
     (version,) = sys.argv[1:]
     name = f"data_dir_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:

@@ -44,7 +44,9 @@ def test_saved_backup_can_be_decrypted_with_its_unlock_key() -> None:
 
 
 def test_saved_incremental_backup_in_backup_format_2_still_decrypts() -> None:
-    """The sample incremental backup records one removed secret and one new secret."""
+    """Backups that users already have must stay readable. This test opens a checked-in incremental
+    backup, which was made after one secret was removed and another was created.
+    """
     known = json.loads((HERE / "backup_v2.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
     backup = OpenBackup.open(HERE / "backup_v2_whole.bin", key, HERE / "backup_v2.bin")

@@ -27,7 +27,10 @@ def build_health_report(
 
 
 async def mount_service(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthNotes]:
-    """Place the service `red` on a node, and acknowledge its secrets as mounted."""
+    """Deploy the service `red` with the named secrets, and record that its node has mounted them.
+
+    Return the node's id, the service's id, and the object that stores the node's health reports.
+    """
     node_id, service_id = await place_and_issue(lab, *secrets)
     keys = [lab.key_of(name) for name in secrets]
     await lab.receipts.acknowledge(node_id, build_ack(service_id, *keys), {})

@@ -19,7 +19,10 @@ GONE = "b" * 26
 
 
 async def fail_over_tasks(lab, replicas=1):
-    """Take down the nodes of the service `web`; return them, followed by their replacements."""
+    """Deploy the service `web`, then mark its nodes as down so that its tasks move to new nodes.
+
+    Return one tuple with the ids of the original nodes, followed by the ids of the new nodes.
+    """
     homes = [await lab.join(f"home{number}") for number in range(replicas)]
     await lab.create_secret("db", b"one")
     await lab.create_service("web", "db", replicas=replicas)
@@ -60,7 +63,10 @@ def build_hello_with_files(
 async def connect_with_files(
     lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
 ) -> AsyncIterator[ConnectedAgent]:
-    """Readmit a node after a restore, and connect its agent, which reports having these files."""
+    """Allow a node back into a restored cluster, and yield its connected agent.
+
+    On connecting, the agent tells the manager that it still has the secret files in `files`.
+    """
     await admit(lab, node_id)
     hello = build_hello_with_files(node_id, files, *(() if is_released else (wire.INVENTORY,)))
     async with lab.connect_agent(node_id, hello=hello) as agent:

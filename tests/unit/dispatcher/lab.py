@@ -32,10 +32,11 @@ Hook = Callable[[], Awaitable[None]]
 
 
 class WatchedEngine:
-    """A storage engine wrapper that can run a callback before each `barrier`, and pause `watch`.
+    """Wraps a storage engine so that a test can interrupt a manager or delay its change events.
 
-    A manager skips `barrier` just after a commit. So while a callback is set, each commit advances
-    `clock`, to make sure that `barrier` is still called.
+    A manager calls `barrier` to check that its data is current, and the callback `before_barrier`
+    runs first. Managers skip that check just after a commit, so while a callback is set, each
+    commit advances `clock` far enough to make the check necessary.
     """
 
     def __init__(self, engine: Engine, clock: ManualClock | None = None) -> None:
@@ -51,20 +52,26 @@ class WatchedEngine:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Forward the transaction, then advance the clock if `before_barrier` is set."""
+        """Run the transaction on the wrapped storage engine.
+
+        If a `before_barrier` callback is set, also advance the clock. Otherwise the manager would
+        skip `barrier` after such a recent commit, and the callback would not run.
+        """
         outcome = await self._engine.transact(request_id, compares, operations)
         if self.before_barrier is not None and self._clock is not None:
             self._clock.advance(FRESH_S)
         return outcome
 
     async def barrier(self) -> int:
-        """Run `before_barrier`, then forward the call to the real storage engine."""
+        """Run the test's `before_barrier` callback, if any; then return the store's latest
+        revision.
+        """
         if self.before_barrier is not None:
             await self.before_barrier()
         return await self._engine.barrier()
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Forward the real storage engine's watch, pausing while `flowing` is cleared."""
+        """Yield the wrapped storage engine's changes, waiting while a test has paused them."""
         async for batch in self._engine.watch(prefix, from_revision):
             await self.flowing.wait()
             yield batch
@@ -127,7 +134,7 @@ class FakeAgentConnection:
 
 
 class ConnectedAgent:
-    """Lets a test act as the agent in a running session."""
+    """A test's handle on an open agent-manager session, through which it plays the agent."""
 
     def __init__(
         self, session: AgentSession, link: FakeAgentConnection, running: asyncio.Task[None]
@@ -137,12 +144,15 @@ class ConnectedAgent:
         self.running = running
 
     async def wait_until_ended(self) -> None:
-        """Wait until the session ends, and raise its exception if it failed."""
+        """Wait until the agent's session with the manager ends; raise its error if it failed."""
         async with asyncio.timeout(TIMEOUT_S):
             await self.running
 
     async def acknowledge(self, manifest: wire.Snapshot | wire.Delta) -> None:
-        """Acknowledge all files of a manifest, and wait until the manager has processed that."""
+        """Tell the manager that the agent has mounted every file listed in the message `manifest`.
+
+        Return once the manager has processed this acknowledgement.
+        """
         changed = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
         removed = () if isinstance(manifest, wire.Snapshot) else manifest.removed
         results = tuple(
@@ -164,7 +174,10 @@ class ConnectedAgent:
 
 
 class DispatchLab(ControlLab):
-    """A `ControlLab` that also has the manager's dispatcher, so tests can open agent sessions."""
+    """A test manager that fake agents can connect to.
+
+    It extends `ControlLab` with the dispatcher, the component that delivers secrets to agents.
+    """
 
     def __init__(self, stores: StoreFixture, store: SealedStore, manager_id: str = MANAGER) -> None:
         super().__init__(stores, store)
@@ -187,7 +200,10 @@ class DispatchLab(ControlLab):
         store.view.subscribe(self.presence.on_change)
 
     async def deploy_service(self, *secrets: str, service: str = "red") -> NodeId:
-        """Create the secrets and a service that uses them on a new node; return the node's id."""
+        """Create the named secrets, a new node, and a service that uses those secrets on that node.
+
+        Return the node's id.
+        """
         node_id = await self.join(f"node-of-{service}")
         for name in secrets:
             await self.create_secret(name, name.encode())
@@ -198,7 +214,10 @@ class DispatchLab(ControlLab):
     async def report_mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
-        """Record these secret versions as delivered to a node and mounted, unless it is evicted."""
+        """Record that a node has received and mounted the given versions of a service's secrets.
+
+        `versions` maps secret names to version numbers. Nothing is recorded for an evicted node.
+        """
         stored = self.view.service_by_name(service)
         assert stored is not None
         keys = tuple(self.key_of(name, number) for name, number in versions.items())
@@ -217,7 +236,7 @@ class DispatchLab(ControlLab):
         await self.receipts.acknowledge(node_id, message, {})
 
     async def rotate(self, name: str, value: bytes) -> None:
-        """Give the secret a new primary version with this value."""
+        """Rotate the secret `name`, so that `value` becomes its current value."""
         await self.secrets.rotate(self.context(), name, SecretBytes(value))
 
     async def remove_service(self, name: str) -> None:
@@ -226,13 +245,15 @@ class DispatchLab(ControlLab):
         await self.run_rounds(self.duty())
 
     async def evict(self, node_id: NodeId) -> None:
-        """Remove a node."""
+        """Remove the node with this id from the cluster."""
         stored = self.view.nodes.get(node_id)
         assert stored is not None
         await self.nodes.remove(self.context(), stored.record.name)
 
     def key_of(self, name: str, number: int = 1) -> wire.VersionKey:
-        """Return the secret id and version number that identify a version in agent messages."""
+        """Return the key by which messages to agents refer to version `number` of the secret
+        `name`.
+        """
         stored = self.view.secret_by_name(name)
         assert stored is not None
         return wire.VersionKey(stored.record.id, number)
@@ -240,7 +261,9 @@ class DispatchLab(ControlLab):
     def receipt(
         self, node_id: NodeId, name: str, number: int = 1, service: str = "red"
     ) -> ReceiptRecord | None:
-        """Return the receipt for delivering this version to the node, or None."""
+        """Return the record that version `number` of the secret `name` was sent to the node, or
+        None.
+        """
         stored = self.view.service_by_name(service)
         assert stored is not None
         found = self.view.receipts.get(
@@ -262,8 +285,9 @@ class DispatchLab(ControlLab):
         hello: wire.FromAgent | None = None,
         serial: str = "",
     ) -> AsyncIterator[ConnectedAgent]:
-        """Open an agent session, asserting that each value has a stored delivery receipt before it
-        is sent.
+        """Connect a fake agent for this node to the manager, and yield the agent.
+
+        Whenever the manager sends a secret value, assert that it recorded the delivery beforehand.
         """
 
         async def before_send(message: wire.FromManager) -> None:
@@ -289,8 +313,9 @@ class DispatchLab(ControlLab):
                 await agent.wait_until_ended()
 
     async def _has_receipt_on_disk(self, node_id: NodeId, value: wire.Value) -> bool:
-        """Return whether a second manager would find this value recorded as delivered to the node,
-        and not yet removed.
+        """Return whether the store durably records that the node may have this secret version.
+
+        The store is opened afresh, so that a record that exists only in memory does not count.
         """
         other = await self.stores.open("witness", self.entropy.token(8).hex())
         return any(

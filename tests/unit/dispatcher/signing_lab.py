@@ -33,9 +33,10 @@ RED = {"team": "red"}
 
 
 class SigningLab:
-    """A cluster with two image signers: `rita` in team `release`, and `sam` in team `security`.
+    """A test cluster with two operators who can sign container images.
 
-    Neither team has a grant. The service `db` uses the secret `password`.
+    `rita` is in the team `release`, and `sam` in the team `security`. Neither team has been granted
+    access to any object. One service, `db`, uses the secret `password`.
     """
 
     def __init__(self, lab, directory):
@@ -114,7 +115,10 @@ class SigningLab:
 
     @asynccontextmanager
     async def talk(self, *, checks_images=True) -> AsyncIterator:
-        """Open the node's agent session. Tests can count the secrets sent, but not decrypt them."""
+        """Connect a fake agent for the cluster's node, and yield the agent.
+
+        Its private keys are discarded, so tests can count the secrets it gets but not decrypt them.
+        """
         hello = msgspec.structs.replace(
             build_hello(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
             capabilities=(wire.SIGNED_IMAGES,) if checks_images else (),
@@ -123,7 +127,10 @@ class SigningLab:
             yield agent
 
     async def snapshot(self, *, checks_images=True):
-        """Open a session; return its assigned services by name, and the number of values sent."""
+        """Connect a fake agent, and return what the manager sends to it.
+
+        The result is a pair: the node's services by name, and the number of secret values sent.
+        """
         async with self.talk(checks_images=checks_images) as agent:
             snapshot = await agent.link.next(wire.Snapshot)
             await agent.acknowledge(snapshot)

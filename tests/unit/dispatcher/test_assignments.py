@@ -72,7 +72,7 @@ def build_service(*references: SecretReference) -> ServiceRecord:
 
 
 def build_rollout(held: int) -> RolloutRecord:
-    """Return an unfinished rollout that keeps every task at the secret version `held`."""
+    """Return the rollout of a secret rotation in which all tasks still get version `held`."""
     return RolloutRecord(
         id="r",
         what=RolloutKind.ROTATE,
@@ -87,7 +87,7 @@ def build_rollout(held: int) -> RolloutRecord:
 
 
 def build_view(secret: SecretRecord, *references: SecretReference, held: int | None = None) -> View:
-    """Return a store view in which one service runs on two nodes."""
+    """Return an in-memory store that has `secret`, and one service with tasks on two nodes."""
     rollouts = [] if held is None else [build_rollout(held)]
     return build_store_view(
         secret, build_service(*references), build_task(NODE), build_task(OTHER), *rollouts
@@ -109,7 +109,10 @@ def secret() -> SecretRecord:
 def assign_files(
     secret: SecretRecord, *references: SecretReference, held: int | None = None
 ) -> dict[str, int]:
-    """Return each assigned file's version, while a rollout holds the task at version `held`."""
+    """Return the secret version that the manager picks for each of a service's files, by file name.
+
+    If `held` is given, a rotation from that version has begun but has not reached the node.
+    """
     assigned = assignments_of(build_view(secret, *references, held=held), NODE)[SERVICE]
     return {file.target: file.version for file in assigned.files}
 

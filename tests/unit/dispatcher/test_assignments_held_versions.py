@@ -13,7 +13,7 @@ pytestmark = pytest.mark.threat("T-41")
 
 
 def get_issued_versions(lab: DispatchLab, node: NodeId) -> set[VersionNumber]:
-    """Return the numbers of all versions for which the node has a delivery receipt."""
+    """Return the numbers of the secret versions that are recorded as sent to the node."""
     return {stored.record.version for stored in lab.view.receipts_of_node(node)}
 
 
@@ -28,7 +28,9 @@ async def test_rotation_without_update_policy_reaches_all_nodes(lab: DispatchLab
 
 
 async def test_only_the_canary_node_gets_the_new_version(lab: DispatchLab) -> None:
-    """The other nodes get the old version in existing sessions, new sessions and on request."""
+    """A canary node tries a rotated secret before the other nodes. Until the rollout reaches them,
+    they must get the old version, even if they reconnect or request the secret directly.
+    """
     fleet = Fleet(lab)
     await fleet.set_up()
     early = fleet.nodes[0]
@@ -70,8 +72,8 @@ async def test_version_of_a_rolled_back_rollout_is_no_longer_delivered(lab: Disp
 async def test_connected_node_gets_the_new_version_when_the_rollout_reaches_it(
     lab: DispatchLab,
 ) -> None:
-    """When a rollout reaches a node, only the rollout's record changes, so that change must trigger
-    the delivery.
+    """When a staged rollout advances to a node, only the rollout's record changes in the store. If
+    the manager watched only secrets and services, it would not send that node the new version.
     """
     fleet = Fleet(lab)
     await fleet.set_up()

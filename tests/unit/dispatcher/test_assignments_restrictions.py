@@ -15,7 +15,10 @@ from tests.unit.dispatcher.deliveries import issue_secret
 
 
 async def assert_withheld(lab, restrict):
-    """Assert that `restrict` stops delivery while the task is still placed; return the node."""
+    """Deploy a service, call `restrict`, and assert that its node is then refused its secret.
+
+    The refusal must apply although the service's task is still on the node. Return the node's id.
+    """
     node_id = await lab.join("n1")
     await lab.create_secret("db", b"hunter2")
     service = (await lab.create_service("red", "db", certificate=True)).record

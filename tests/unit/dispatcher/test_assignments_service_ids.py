@@ -23,7 +23,10 @@ COMMAND = ("/bin/told",)
 
 
 async def place_service(lab: DispatchLab, **changes: object) -> str:
-    """Place a service with health and on-change commands, and apply `changes` to its spec."""
+    """Deploy a service that has a health check and an on-change command; return its node's id.
+
+    `changes` overrides the service's settings directly in the store, without validation.
+    """
     await lab.create_secret("db")
     node_id = await lab.join("n1")
     made = await lab.create_service(

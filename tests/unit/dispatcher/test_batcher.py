@@ -30,7 +30,9 @@ class Work:
 
 
 async def submit_all(batcher: Batcher[str], *items: str) -> list[BaseException | None]:
-    """Submit independent items concurrently; return each item's exception or None."""
+    """Submit the items to the batcher concurrently; return each one's exception, or None on
+    success.
+    """
     requests = (batcher.do(item, item, frozenset({item})) for item in items)
     return await asyncio.gather(*requests, return_exceptions=True)
 
@@ -74,7 +76,9 @@ async def yield_to_loop(number: int = 20) -> None:
 
 
 async def test_item_waits_while_a_batch_with_its_key_is_running() -> None:
-    """If two workers processed the same key concurrently, the order would be undefined."""
+    """Items with the same key, such as one node's requests, must be handled in order. If they ran
+    in concurrent batches, a later item could overtake an earlier one.
+    """
     work = Work()
     batcher = Batcher(work, 1)
     work.flowing.clear()
@@ -198,12 +202,15 @@ async def test_cancelled_worker_cancels_its_waiting_caller() -> None:
 
 
 async def succeed_at_once(items: Sequence[str]) -> Sequence[Exception | None]:
-    """Handle a batch without suspending, like an update that has nothing to write."""
+    """Report success for every item in a batch, without yielding to the event loop."""
     return [None] * len(items)
 
 
 async def count_stuck_items(turns: Sequence[int]) -> int:
-    """Submit an item after each given number of loop iterations; return how many never finish."""
+    """Submit items to a new batcher at staggered times, and return how many it never completes.
+
+    Each number in `turns` is one item's delay, in iterations of the event loop.
+    """
     batcher = Batcher(succeed_at_once, 10)
 
     async def ask(number: int, after: int) -> None:

@@ -53,8 +53,8 @@ def test_each_part_of_a_manifest_fits_into_a_message() -> None:
 async def test_large_list_of_files_is_sent_to_an_old_agent_in_several_messages(
     lab: DispatchLab,
 ) -> None:
-    """An old agent removes any service that the first message omits, so that message must list them
-    all.
+    """A node's list of files may not fit into one message. The first message must still name every
+    service, because an agent of an older release removes the services that it does not find there.
     """
     desired, rounds = build_large_services(), Rounds(NodeId("n"), accepts_parts=False)
     held = {
@@ -110,7 +110,10 @@ async def test_largest_new_services_are_refused_first_when_a_node_exceeds_its_ca
 async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
     lab: DispatchLab,
 ):
-    """A service deferred to a later round is not yet recorded as delivered, and shows no error."""
+    """If a node's secrets are too large to send at once, some services wait for a later round.
+    Until then, their secrets must not be recorded as sent, and the wait must not appear as an
+    error.
+    """
     node_id = await lab.deploy_service("db")
     names = [f"s{number}" for number in range(10)]
     for name in names:
@@ -142,7 +145,9 @@ async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
 
 
 async def test_delivery_round_contains_only_a_few_large_templates(lab: DispatchLab) -> None:
-    """Rendering all templates at once would block the node's connection."""
+    """An agent renders the templates that it receives. If the manager sent many large ones at once,
+    rendering them would block the agent's connection.
+    """
     await lab.create_secret("large", LARGEST)
     await lab.create_secret("text", b'{{ secret "large" | yaml }}')
     large, text = lab.key_of("large"), lab.key_of("text")
@@ -189,8 +194,9 @@ async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_d
 
 
 async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: DispatchLab) -> None:
-    """After an old agent reports a full tmpfs, it gets no files for that service until they change.
-    Meanwhile, `service ps` shows the agent's error.
+    """When an agent of an older release reports that a service's files do not fit into its tmpfs,
+    the manager stops sending those files until they change. Meanwhile it keeps the agent's error,
+    so that `service ps` can show the cause.
     """
     node_id = await lab.deploy_service("db")
     reason = "the tmpfs of service red is full; raise size_bytes"

@@ -25,8 +25,10 @@ from tests.unit.dispatcher.lab import build_hello
 
 @asynccontextmanager
 async def report_use(lab, node_id, use):
-    """Connect a node that reports the service `web` in the state `use`, such as running or idle.
-    Yield the connection and the manager's Snapshot message.
+    """Connect an agent that reports whether the service `web` is in use on its node.
+
+    `use` is the reported state, such as running or idle. Yield the connection, and the Snapshot
+    message in which the manager then lists the node's services.
     """
     hello = build_hello(envelope_keys=NodeKeys.generate(node_id).public_keys())
     hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))

@@ -67,7 +67,9 @@ async def test_newest_health_report_wins(lab: DispatchLab) -> None:
 
 
 async def test_repeated_ack_keeps_the_health_status(lab: DispatchLab) -> None:
-    """A reconnecting agent acknowledges unchanged files again, which must not reset health."""
+    """After reconnecting, an agent acknowledges the same files again. Nothing has changed for the
+    service, so the result of its last health check must be kept.
+    """
     node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
@@ -96,7 +98,9 @@ async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, wh
 
 @pytest.mark.threat("T-36")
 async def test_ack_that_reports_a_service_as_both_mounted_and_removed_is_stored(lab: DispatchLab):
-    """Acks share a write, so one node's contradictory ack must not make that write fail."""
+    """The manager stores the acknowledgements of several nodes in one transaction. If a
+    contradictory one made it fail, a single node could keep the others' from being stored.
+    """
     node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
@@ -230,7 +234,9 @@ async def test_oversized_volume_report_is_truncated(lab: DispatchLab) -> None:
 
 
 async def test_change_of_mounted_versions_clears_the_on_change_error(lab: DispatchLab) -> None:
-    """The old error is obsolete, because the agent notifies the program after each change."""
+    """An agent runs a service's on-change action, such as sending SIGHUP, whenever the secret files
+    change. An error from the previous run is then out of date, and must no longer be shown.
+    """
     node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
     await notes.write()
@@ -240,9 +246,11 @@ async def test_change_of_mounted_versions_clears_the_on_change_error(lab: Dispat
     assert get_task_status(lab).on_change_error == ""
 
 
-async def test_spec_change_clears_the_error_of_a_failed_on_change_action(lab: DispatchLab) -> None:
-    """A new spec may have a different on-change action, so the old action's error may be obsolete.
-    If it is not, the agent reports it again.
+async def test_changing_service_settings_clears_the_error_of_a_failed_on_change_action(
+    lab: DispatchLab,
+):
+    """An update of a service may fix its failed on-change action, so the old error must no longer
+    be shown. If the error still applies, the agent reports it again.
     """
     node_id, service_id, notes = await mount_service(lab, "db")
     failed = OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP")

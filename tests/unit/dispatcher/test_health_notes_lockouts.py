@@ -13,8 +13,10 @@ from tests.unit.dispatcher.health_reports import mount_service
 
 
 async def report_programs(lab, programs, volumes, template="strongroom.sh", **of_db):
-    """Send an agent's report of the programs and volumes of a service that has the secrets `db` and
-    `api`, and a template that inserts `db`.
+    """Deploy a service, and store its agent's report of which programs and volumes use its files.
+
+    The service has the secrets `db` and `api`, and a template that contains `db`. Return the node's
+    id, and a message that acknowledges both secrets.
     """
     node_id, service_id, notes = await mount_service(lab, "db", "api")
     text = SecretBytes(b'{{ secret "db" }}')

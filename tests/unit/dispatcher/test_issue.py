@@ -55,8 +55,8 @@ async def test_node_evicted_during_its_request_gets_no_value(
 async def test_node_gets_the_new_version_if_the_secret_is_rotated_during_its_request(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """A delivery must be recorded before it is sent. A version created during the request has no
-    such record yet, so the manager must write one instead of refusing.
+    """The manager records which version a node gets before sending it. If a rotation happens
+    between those steps, it must record and send the new version instead of failing the request.
     """
     node_id = await lab.deploy_service("db")
 

@@ -19,7 +19,7 @@ def build_chunk(number: int, *texts: str, error: str = "") -> wire.LogChunk:
 
 
 class FakeConnection:
-    """A fake agent connection that queues the manager's log requests."""
+    """A fake connection to an agent, which collects the manager's requests for service logs."""
 
     def __init__(self) -> None:
         self.sent: asyncio.Queue[wire.LogRequest] = asyncio.Queue()

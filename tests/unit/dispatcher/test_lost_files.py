@@ -34,8 +34,9 @@ from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
 async def test_admin_is_advised_to_discard_a_lost_version_of_a_secret_that_no_service_uses(lab):
-    """A node may keep a secret version that the store has lost. If its service no longer uses the
-    secret, a rotation would not replace that copy.
+    """A node may still have a secret version that the store has lost. Rotating the secret normally
+    replaces that copy, but not once the service has stopped using the secret. The advice must then
+    be `backup lost --discard`.
     """
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False)
@@ -99,7 +100,9 @@ async def test_versions_lost_in_a_restore_are_not_rotated_until_their_node_is_re
 async def test_number_of_lost_files_that_a_node_can_report_is_limited(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the limit, a node could fill the manager's memory with invented versions."""
+    """After a restore, nodes report their files that the backup lacks. Without a limit, a hostile
+    node could fill the manager's memory by inventing such files.
+    """
     node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     files = [build_held_file(lab, "\x1b[2J", 1, lab.entropy.id()) for _ in range(700)]

@@ -18,7 +18,11 @@ from tests.unit.dispatcher.held_files import (
 
 @pytest.fixture
 async def node_id(lab):
-    """A node with the secrets `db` (rotated by a hook), `key` (scheduled, no hook) and `plain`."""
+    """The id of a node whose service uses three secrets.
+
+    `db` is rotated on a schedule by a rotation hook, `key` is rotated on a schedule without a hook,
+    and `plain` has no rotation schedule.
+    """
     node_id = await lab.deploy_service("db", "key", "plain")
     await add_schedule(lab, "key")
     hooked = RotationSchedule(60.0, "hex", hook="party")
@@ -50,8 +54,9 @@ async def test_restore_without_surviving_nodes_is_unhealthy_until_passwords_are_
 
 
 async def test_restored_password_causes_only_a_warning_if_a_node_survived_the_restore(lab, node_id):
-    """A password from a backup may have been revoked since. That is unlikely if a node survived,
-    because the node would have reported a newer password, unless it has rebooted.
+    """A password restored from a backup may have been changed since. A node from before the restore
+    would normally still have the newer password and report it. If it reports none, the restored
+    password is probably valid, but a warning remains because a reboot erases a node's files.
     """
     await begin_incarnation(lab)
     await admit(lab, node_id)

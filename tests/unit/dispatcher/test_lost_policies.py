@@ -25,7 +25,10 @@ async def signing(lab, tmp_path):
 
 @asynccontextmanager
 async def report_policies(signing, *policies):
-    """Connect a node that reports these policies; yield the agent and its assigned policy."""
+    """Connect an agent that tells the manager which image signing policies it already has.
+
+    Yield the agent, and the signing policy that the manager then sends for its service.
+    """
     hello = msgspec.structs.replace(
         build_hello(envelope_keys=NodeKeys.generate(signing.node_id).public_keys()),
         capabilities=(wire.SIGNED_IMAGES, wire.INVENTORY),

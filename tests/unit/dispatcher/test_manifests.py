@@ -21,7 +21,7 @@ REVISION = wire.RevisionPair(1, "first", 7)
 
 
 class _Old:
-    """The Snapshot and Delta messages as release 0.1.0 defines them."""
+    """The manager-to-agent messages `Snapshot` and `Delta`, as release 0.1.0 defines them."""
 
     class Snapshot(msgspec.Struct, frozen=True, tag="snapshot"):
         revision: wire.RevisionPair
@@ -101,11 +101,12 @@ async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
         assert (await agent.link.next(wire.Snapshot)).request_ids == (rotation,)
 
 
-async def test_node_gets_a_rollbacks_request_id_even_if_it_already_has_the_restored_version(
+async def test_request_id_of_a_rollback_is_sent_even_to_a_node_that_has_the_restored_version(
     lab: DispatchLab,
 ) -> None:
-    """A node may already have the restored version in its `db.previous` file. The manager must not
-    conclude from this that the rollback has been delivered.
+    """An update to a node carries the id of the request that caused it. Before a rollback, a node
+    may already have the older version as `db.previous`. The manager must not conclude that the node
+    has seen the rollback, and omit its id.
     """
     node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
@@ -187,8 +188,9 @@ async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
 async def test_stale_task_status_does_not_keep_request_ids_from_being_sent_to_a_node(
     lab: DispatchLab,
 ):
-    """A service can return to a node before its old task's status is deleted. That status must not
-    make the manager think that the node already has the request ids.
+    """An update to a node carries the ids of the requests that the node has not seen applied. If a
+    service leaves a node and returns, the status of its earlier task may still be stored. That
+    status must not make the manager omit the ids for the new task.
     """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
@@ -232,6 +234,10 @@ def test_release_0_1_0_and_this_one_read_each_others_manifests() -> None:
 
 
 async def fetch_request_ids(lab: DispatchLab, node_id: NodeId) -> tuple[str, ...]:
-    """Open a session and return its Snapshot's request ids, without acknowledging it."""
+    """Connect an agent, and return the request ids that the manager sends with its list of
+    services.
+
+    The agent does not acknowledge that list.
+    """
     async with lab.connect_agent(node_id) as agent:
         return (await agent.link.next(wire.Snapshot)).request_ids

@@ -40,7 +40,10 @@ async def node_id(lab: DispatchLab) -> NodeId:
 
 
 async def damage_record(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
-    """Overwrite the record of this kind that belongs to `red`."""
+    """Corrupt the stored record of type `kind` for the service or secret `red`.
+
+    Return once the manager has detected the damage.
+    """
     secret, service = lab.view.secret_by_name("red").record, lab.view.service_by_name("red").record
     task = task_id(ServiceId(service.id), node_id)
     ids = {
@@ -190,8 +193,9 @@ async def test_tasks_are_listed_although_their_secret_is_damaged(
 async def test_status_stops_reporting_suspended_deliveries_once_they_resume(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    """A damaged value stops only the delivery that discovers it. Later deliveries succeed by
-    skipping the affected service.
+    """When the manager discovers a corrupt secret value, it suspends deliveries to the node. The
+    next delivery skips the affected service and succeeds. From then on, `status` must report only
+    the corrupt value.
     """
     key = lab.stores.key(Kind.SECRET_VALUE, value_id(lab.view.secret_by_name("red").record.id, 1))
     row = lab.view.secret_values.rows[key]
@@ -223,8 +227,8 @@ async def test_status_does_not_blame_agents_when_a_damaged_record_suspends_deliv
 async def test_status_says_when_no_record_of_a_kind_can_be_trusted(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    """Some damage, such as a mismatch with the audit log, casts doubt on all records of one kind,
-    so the warning cannot name a single object.
+    """Some damage, such as a mismatch with the audit log, casts doubt on all records of one type,
+    for example all services. `status` must say so, as it cannot name one damaged object.
     """
     lab.view.report_fault(Kind.SERVICE, "a record is newer than in the audit chain")
     (finding,) = list_damage_findings(lab)

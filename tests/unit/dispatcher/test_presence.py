@@ -16,7 +16,7 @@ def get_node_status(lab: DispatchLab, node_id: NodeId) -> NodeStatusRecord:
 
 
 async def connect_and_disconnect(lab: DispatchLab) -> NodeId:
-    """Return a node whose session has just ended."""
+    """Add a node, connect and disconnect its agent, and return the node's id."""
     node_id = await lab.join("one", ready=False)
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -72,7 +72,9 @@ async def test_node_that_moved_to_another_manager_is_not_marked_down(lab: Dispat
 async def test_node_that_came_back_to_the_same_manager_is_not_marked_down(
     lab: DispatchLab,
 ) -> None:
-    """A node may reconnect between the manager noticing its absence and storing it as down."""
+    """A node may reconnect just after the manager has decided to mark it as down. That outdated
+    decision must not be stored, or a connected node would be listed as down.
+    """
     node_id = await connect_and_disconnect(lab)
     before = get_node_status(lab, node_id)
     async with lab.connect_agent(node_id) as agent:
@@ -84,7 +86,9 @@ async def test_node_that_came_back_to_the_same_manager_is_not_marked_down(
 
 
 async def test_restarted_manager_marks_down_nodes_that_do_not_reconnect(lab: DispatchLab) -> None:
-    """A manager's sessions end when it restarts, and no other manager watches those nodes."""
+    """Only the manager that a node was connected to watches for its absence. If that manager forgot
+    the node in a restart, a dead node would stay listed as ready.
+    """
     node_id = await lab.join("one")
     again = Presence(lab.store, lab.clock, ManagerId("m1"))
     await again._mark_silent_nodes_down()

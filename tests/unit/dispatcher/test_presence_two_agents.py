@@ -69,7 +69,9 @@ async def test_cloned_agent_cannot_acknowledge_for_the_original_node(
 async def test_cloned_agents_are_detected_on_different_managers(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """Detection is hard here: the clones share a boot id, and no manager sees both sessions."""
+    """Cloning a running machine gives two agents the same identity and boot id. The duplicate must
+    be reported even if each connects to a different manager, so that no manager sees both.
+    """
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     since, events = str(lab.store.revision(lab.view.revision)), Events(lab.requests)
     node_id = await lab.deploy_service("db")
@@ -109,7 +111,9 @@ async def test_renewed_session_on_another_manager_is_not_taken_for_a_clone(
 
 
 async def test_restarted_agent_is_not_taken_for_a_clone(lab: DispatchLab) -> None:
-    """The agent's earlier session may still be open, but it no longer responds."""
+    """After an agent restarts, its old session may still be open, so the node seems to have two
+    agents. Only the new session responds, so the manager must not report a cloned machine.
+    """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as before:
         await before.acknowledge(await before.link.next(wire.Snapshot))

@@ -159,7 +159,7 @@ async def test_ack_of_versions_that_were_never_sent_is_ignored(lab: DispatchLab)
 
 
 async def drain_node(lab: DispatchLab) -> None:
-    """Take every task off the node of service `red`."""
+    """Drain the node that runs the service `red`, so that all its tasks are removed."""
     await lab.nodes.update(lab.context(), "node-of-red", NodeChange(availability="drain"))
     await lab.run_rounds(lab.duty())
 
@@ -169,8 +169,11 @@ def get_version_pair(lab: DispatchLab, name: str) -> tuple[str, int]:
     return key.secret_id, key.version
 
 
-async def test_node_cannot_acknowledge_a_spec_number_higher_than_the_current_one(lab: DispatchLab):
-    """A node that reported a huge spec number would count as updated in every future rollout."""
+async def test_node_cannot_acknowledge_service_settings_that_do_not_exist_yet(lab: DispatchLab):
+    """Each update of a service's settings gets the next number, and nodes report the number that
+    they have applied. If the manager stored a huge number from a node, that node would count as up
+    to date in every future rollout.
+    """
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, build_ack(service_id, spec_number=2**60), {})
     assert get_task_status(lab).spec_number == 1

@@ -29,12 +29,15 @@ __all__ = ["hooked_engine", "hooked_lab"]
 
 
 def list_pending_versions(lab: DispatchLab, node_id: NodeId) -> list[int]:
-    """Return the versions that the node has neither acknowledged nor dropped."""
+    """Return the numbers of the secret versions whose delivery to the node awaits confirmation."""
     return [stored.record.version for stored in lab.view.receipts_waiting(node_id)]
 
 
 def get_receipt_state(lab: DispatchLab, node_id: NodeId, number: int) -> tuple[bool, bool]:
-    """Return (acknowledged, dropped) for the node's delivery receipt of this version of `db`."""
+    """Return two flags from the record of sending version `number` of the secret `db` to the node.
+
+    They say whether the node has acknowledged that version, and whether it is gone from the node.
+    """
     receipt = lab.receipt(node_id, "db", number)
     assert receipt is not None
     return receipt.acked_at is not None, receipt.dropped_at is not None
@@ -103,8 +106,9 @@ async def test_superseded_delivery_still_counts_as_sent_if_its_ack_was_lost(
 async def test_files_of_a_removed_service_count_as_deleted_only_after_a_current_successful_ack(
     lab, report
 ):
-    """An ack confirms the deletion even if it does not mention the removed service. After a
-    restore, recovery or reboot, the agent has no files left whose removal it could report.
+    """After a restore, recovery or reboot, an agent may have no files of a removed service left,
+    and so never reports deleting them. An acknowledgement that omits the service therefore counts
+    as proof of deletion, unless it is for an update from before the removal.
     """
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
@@ -163,11 +167,12 @@ async def test_delivery_stops_being_pending_if_its_service_is_removed_before_it_
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_node_is_sent_an_empty_update_so_that_its_ack_ends_a_cancelled_delivery(
+async def test_cancelled_delivery_is_closed_by_sending_the_node_an_empty_update(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """A recorded delivery stays pending until the node's next ack, and a node acks only when it
-    gets an update.
+    """A delivery may be recorded and then cancelled before it is sent. Only the node's next
+    acknowledgement closes that record, and a node acknowledges only updates. Without an empty
+    update, the delivery would keep appearing as unconfirmed.
     """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
@@ -195,7 +200,9 @@ async def test_node_is_sent_an_empty_update_so_that_its_ack_ends_a_cancelled_del
 async def test_no_update_is_sent_to_a_node_while_its_ack_is_being_stored(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
-    """Otherwise a version could be sent just as the ack records that the node does not have it."""
+    """Storing a node's acknowledgement records which secret versions the node does not have. If one
+    of them were sent at that moment, the node would have a secret that the store says it lacks.
+    """
     node_id = await hooked_lab.deploy_service("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     held, released = asyncio.Event(), asyncio.Event()
@@ -223,7 +230,10 @@ async def test_no_update_is_sent_to_a_node_while_its_ack_is_being_stored(
 
 
 async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
-    """Write delivery receipts for versions 1 and 2 of `db`; return the ids of node and service."""
+    """Deploy a service, and record versions 1 and 2 of its secret `db` as sent to its node.
+
+    Return the node's id and the service's id.
+    """
     node_id, service_id = await place_and_issue(lab, "db")
     await lab.rotate("db", b"second")
     await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
@@ -234,8 +244,9 @@ async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
 async def test_ack_of_an_update_leaves_later_deliveries_pending(
     lab: DispatchLab, *, behind: bool
 ) -> None:
-    """A delivery recorded after the acknowledged update may still be in progress, possibly on
-    another manager.
+    """A node's acknowledgement of an update says nothing about deliveries recorded after that
+    update. They may still be on their way, possibly from another manager, so they must not be
+    marked as finished.
     """
     node_id, service_id = await issue_two_versions(lab)
     first = lab.view.receipts_waiting(node_id)[0]
@@ -280,8 +291,8 @@ async def test_delivery_stays_pending_if_the_ack_omits_its_secret_version(lab: D
 
 
 async def test_ack_for_one_service_leaves_deliveries_to_another_service_pending(lab: DispatchLab):
-    """Two services on one node acknowledge separately, even if they got the same secret in one
-    message.
+    """Two services on a node may get the same secret in one message, but each has its own files.
+    Confirming one service's files must not mark the other's as delivered.
     """
     node_id = await lab.deploy_service("db")
     await lab.create_service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))

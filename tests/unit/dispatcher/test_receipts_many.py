@@ -39,7 +39,10 @@ def count_open_receipts(lab: DispatchLab, node_id: NodeId) -> int:
 
 
 async def place_service_per_node(lab: DispatchLab, count: int, *sources: str) -> list[NodeId]:
-    """Give each of `count` nodes a service with `db`. The first service also uses `sources`."""
+    """Create `count` nodes, each with its own service that uses the secret `db`; return their ids.
+
+    The first node's service also uses the secrets named in `sources`.
+    """
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     for name in dict.fromkeys(("db", *sources)):
         await lab.create_secret(name, b"x")
@@ -87,8 +90,9 @@ async def test_deliveries_are_recorded_for_a_service_with_the_maximum_number_of_
 async def test_batched_write_of_delivery_receipts_succeeds_even_if_it_grows_during_a_retry(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """A node may remove its files before a write of delivery receipts is retried. Each of those
-    files then needs a new receipt, which makes the write larger.
+    """The manager records deliveries to several nodes in one write, and retries it after a
+    conflict. If a node has deleted its files meanwhile, their delivery must be recorded again.
+    These extra records must not make the retry fail for being too large.
     """
     nodes = await place_service_per_node(lab, 4, *NAMES[:58])
     dropping = nodes[0]
@@ -112,7 +116,10 @@ async def test_batched_write_of_delivery_receipts_succeeds_even_if_it_grows_duri
 async def commit_unseen(
     engine: WatchedEngine, change: Coroutine[object, object, None]
 ) -> asyncio.Task[None]:
-    """Start `change`, and return its asyncio task once the storage engine has committed it."""
+    """Run the coroutine `change` in a new task, and return the task once its write is committed.
+
+    The manager may not have seen the write yet, so the task may still be running.
+    """
     before = await engine.barrier()
     changing = asyncio.create_task(change)
     while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision

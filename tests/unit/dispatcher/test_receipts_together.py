@@ -39,7 +39,7 @@ COUNT = 5
 
 
 async def place_global_service(lab: DispatchLab, count: int = COUNT) -> list[NodeId]:
-    """Place service `red` with two secrets on some nodes."""
+    """Create `count` nodes that all run the service `red` with two secrets; return their ids."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     for name in ("db", "key"):
         await lab.create_secret(name, b"x")
@@ -51,7 +51,7 @@ async def place_global_service(lab: DispatchLab, count: int = COUNT) -> list[Nod
 def read_receipts_and_statuses(
     view: View,
 ) -> tuple[dict[str, ReceiptRecord], dict[str, TaskStatusRecord]]:
-    """Return delivery receipts and statuses, by id."""
+    """Return the store's delivery receipts and task statuses, as two dictionaries keyed by id."""
     receipts = {stored.record.id: stored.record for stored in view.receipts.values()}
     return receipts, {stored.record.id: stored.record for stored in view.task_statuses.values()}
 
@@ -79,7 +79,10 @@ async def acknowledge_all(
 async def test_newly_started_manager_sees_the_same_delivery_receipts_and_statuses(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """A starting manager reads the records in a different order than they were written."""
+    """A running manager sees records in the order they were written, but a starting manager loads
+    them in another order. Both must reach the same result, or they would disagree on which node has
+    which secret.
+    """
     nodes = await place_global_service(lab)
     async with connect_all(lab, nodes) as agents:
         lab.clock.advance(60)
@@ -110,7 +113,10 @@ async def test_newly_started_manager_sees_the_same_delivery_receipts_and_statuse
 async def test_new_secret_version_never_shows_the_old_health_while_an_ack_is_partly_stored(
     lab: DispatchLab, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a canary could pass because it was healthy with the previous version."""
+    """A node's acknowledgement of a new secret version may be stored in several writes. If the task
+    still appeared healthy between them, a rollout could continue because of a health check that was
+    made with the old version.
+    """
     monkeypatch.setattr(written, "STEPS_PER_WRITE", 1)
     (node_id,) = await place_global_service(lab, 1)
     (service_id,) = get_assignments(lab, node_id)
@@ -143,8 +149,9 @@ async def test_new_secret_version_never_shows_the_old_health_while_an_ack_is_par
 async def test_acknowledging_a_new_secret_version_resets_the_tasks_health(
     lab: DispatchLab,
 ) -> None:
-    """An ack may be stored in two writes. A late health report about the old version can arrive
-    between them, and must not count for the new version.
+    """A node's acknowledgement of a new secret version may be stored in two writes, and a late
+    health report about the old version can arrive between them. The second write must clear that
+    report, or the new version would appear healthy without a check.
     """
     (node_id,) = await place_global_service(lab, 1)
     (service_id,) = get_assignments(lab, node_id)
@@ -171,7 +178,9 @@ async def roll_back(lab: DispatchLab) -> None:
 async def test_concurrent_acks_through_two_managers_are_all_stored(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """The nodes' delivery receipts share one record, which both managers write."""
+    """Deliveries to several nodes are stored in one record. When those nodes acknowledge through
+    different managers at once, neither manager may overwrite the other's change to that record.
+    """
     nodes = await place_global_service(lab, 8)
     assert await ensure_receipts(lab, nodes) == [None] * len(nodes)
     assert len(lab.view.deliveries) == 1
@@ -191,8 +200,9 @@ async def test_concurrent_acks_through_two_managers_are_all_stored(
 async def test_one_ack_updates_duplicate_delivery_receipts_from_two_managers(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    """Two managers may record the same delivery. A node reports a file's removal only once, so a
-    record that the ack missed would stay open for ever.
+    """Two managers may each record the same delivery, but the node reports deleting the file only
+    once. If that report updated only one record, the other would say for ever that the node has the
+    secret.
     """
     nodes = await place_global_service(lab, 1)
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")

@@ -49,7 +49,9 @@ async def test_secret_rotation_sends_the_agent_only_the_new_version(lab: Dispatc
 
 
 async def test_unacknowledged_value_is_sent_again(lab: DispatchLab) -> None:
-    """An agent may refuse a secret value, so it counts as delivered only once acknowledged."""
+    """An agent may have refused a secret value that it was sent. So the manager includes the value
+    in each update until the agent acknowledges it.
+    """
     node_id = await lab.deploy_service("db", "tls")
     async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
@@ -106,7 +108,10 @@ async def test_agent_that_requests_a_resync_gets_a_snapshot_and_only_the_values_
 async def test_resync_restarts_a_delivery_in_progress(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """A delivery that began before an agent asked to resync may be based on outdated records."""
+    """With a resync request, an agent asks for its complete state again. An update that the manager
+    was already preparing may be out of date, so the manager must discard it and read the store
+    again.
+    """
     node_id = await lab.deploy_service("db")
     barriers = 0
     async with lab.connect_agent(node_id) as agent:
@@ -179,7 +184,10 @@ async def test_evicted_agents_confirmation_of_wiping_secrets_is_stored_before_di
 async def test_late_ack_of_a_delivery_does_not_count_as_confirming_that_secrets_were_wiped(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An evicted agent stays connected until it confirms wiping its secrets, or times out."""
+    """The manager tells an evicted agent to wipe its secrets, and waits for confirmation. If it
+    mistook a delayed acknowledgement of an earlier delivery for that confirmation, it would
+    disconnect too early.
+    """
     monkeypatch.setattr(sessions, "WIPE_TIMEOUT_S", 2.0)
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
@@ -372,7 +380,8 @@ async def test_agent_is_served_if_it_is_ahead_only_by_a_store_revision_that_chan
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """Electing a manager to run background jobs raises the store's revision but changes no record.
-    An agent that has seen such a revision must still be served.
+    An agent may therefore know a higher revision than its manager has seen. The manager must not
+    take that to mean that its own data is outdated, and refuse the agent.
     """
     node_id = await lab.join("one")
     await stores.engine.campaign("some-duty", "m9", 5.0)
@@ -387,7 +396,9 @@ async def test_agent_is_served_if_it_is_ahead_only_by_a_store_revision_that_chan
 
 
 async def test_two_sessions_of_one_node_are_both_served(lab: DispatchLab) -> None:
-    """After renewing its certificate, an agent opens a new session before it closes the old."""
+    """After renewing its certificate, an agent opens a new session before it closes the old one.
+    Both must get updates, so that a rotation during the overlap is not missed.
+    """
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as first:
         await first.link.next(wire.Snapshot)

@@ -19,7 +19,10 @@ from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, build_hello
 
 
 async def place_certificate_service(lab: DispatchLab, name: str) -> ServiceRecord:
-    """Place a service that needs a certificate on the existing node `node-of-NAME`."""
+    """Deploy a service that requests a TLS certificate, and return the service's record.
+
+    It runs on the node `node-of-<name>`, which must already exist.
+    """
     constraints = (f"node.name==node-of-{name}",)
     stored = await lab.create_service(name, certificate=True, constraints=constraints, uid=21_001)
     await lab.run_rounds(lab.duty())

@@ -18,9 +18,10 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
 async def deploy_with_references(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
-    """Deploy a service that uses the secret `app` and the given references; return its node id.
+    """Deploy a service that uses the secret `app`, and return the id of its node.
 
-    A config with the same name, `app`, is created too.
+    `references` gives the service further secrets or configs. A config that is also named `app` is
+    created for them to refer to.
     """
     node_id = await lab.deploy_service("app")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"plain"))

@@ -11,7 +11,9 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 @pytest.mark.threat("T-39")
 async def test_node_can_fetch_an_old_secret_version_only_until_it_is_retired(lab: DispatchLab):
-    """A retired version is refused even though the node had it and its value is still stored."""
+    """After a rotation, the old version stays valid for a while and is then retired. Its value
+    remains stored for a rollback, but even a node that had it before must no longer get it.
+    """
     node_id, secret_id = await rotate_with_overlap(lab)
     assert await issue_secret(lab, node_id, "red", "db.previous") == (1, b"db")
     lab.clock.advance(60)

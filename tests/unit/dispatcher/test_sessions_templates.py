@@ -19,7 +19,10 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
 async def deploy_with_template(lab: DispatchLab) -> NodeId:
-    """Return a node whose service `red` has a template that inserts two secrets and a config."""
+    """Deploy the service `red` with a template, and return the id of its node.
+
+    The template has placeholders for two secrets and one config.
+    """
     node_id = await lab.deploy_service("db", "api")
     text = SecretBytes(TEXT)
     await lab.configs.create(lab.context(), "app", {}, text, is_template=True)
@@ -42,7 +45,10 @@ def build_rendering_hello(node_id: NodeId) -> wire.Hello:
 
 
 async def test_node_is_told_which_secret_versions_to_insert_into_a_template(lab: DispatchLab):
-    """When an inserted secret is rotated, its new version is sent without the template's text."""
+    """Agents render templates themselves, so they need to know which version fills each
+    placeholder. After a rotation, the manager sends only the new secret value, and not the template
+    again.
+    """
     node_id = await deploy_with_template(lab)
     async with lab.connect_agent(node_id, hello=build_rendering_hello(node_id)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)

@@ -19,7 +19,10 @@ from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, FakeAgentConn
 
 
 async def is_value_sent_to_old_session(lab: DispatchLab, node_id: str, value: bytes) -> bool:
-    """Give a node a new key; return whether a session under its old key still gets `value`."""
+    """Return whether an agent still receives secrets after its node's key has been replaced.
+
+    Connect an agent with the old key, replace the key, and then rotate a secret to `value`.
+    """
 
     async def ignore(_message) -> None:
         pass

@@ -13,7 +13,10 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 async def check_overdue(lab: DispatchLab, *others: DispatchLab) -> list[bool]:
-    """Record which nodes are late to acknowledge; return whether each manager then warns."""
+    """Run the manager's check for nodes that are late in acknowledging a delivery.
+
+    Return, for `lab` and each manager in `others`, whether it then warns about `node-of-red`.
+    """
     await lab.presence.acks.write_changes(lab.presence._sessions.keys())
     for other in others:
         await other.store.barrier()

@@ -92,7 +92,10 @@ async def test_notify_does_not_raise_without_a_notify_socket(tmp_path: Path) -> 
 
 
 def test_socket_from_systemd_is_used_only_if_listen_pid_matches_the_process() -> None:
-    """systemd passes the socket as descriptor 3, and the receiver's pid in LISTEN_PID."""
+    """With socket activation, systemd names the process that a socket is meant for in LISTEN_PID.
+    Another process that inherits the variable must not mistake its own file descriptor 3 for that
+    socket.
+    """
     script = (
         "import os, socket, sys\n"
         "from strongroom.cluster.host.supervisor import take_passed_socket\n"

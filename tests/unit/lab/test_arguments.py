@@ -22,7 +22,10 @@ def test_flags_may_be_abbreviated(words, shown, capsys):
 
 @pytest.fixture
 def running_task(tmp_path, monkeypatch):
-    """Set up a running exercise in temporary directories, and export its `env` file's variables."""
+    """Simulate a running lab exercise in temporary directories, and yield their layout.
+
+    The `LAB*` environment variables are set as they would be in a student's shell.
+    """
     layout = Layout(None, tmp_path / "state", tmp_path / "runtime", 24_400)
     with cleanup.only_lab(layout):
         layout.private.mkdir(parents=True)

@@ -34,7 +34,11 @@ def hooks(tmp_path):
 
 @pytest.fixture
 def install(hooks, capsys):
-    """A function that installs a rotation hook with the given fields and returns its SQL."""
+    """A function that installs a database rotation hook, and returns the SQL that the installer
+    prints.
+
+    Its keyword arguments override fields in the hook's TOML description.
+    """
     main = runpy.run_path(str(SCRIPT))["main"]
 
     def run(name="db", **changes):

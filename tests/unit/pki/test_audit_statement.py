@@ -143,7 +143,10 @@ def test_audit_checkpoint_is_refused_unless_signed_by_the_manager_and_cluster_na
 def test_audit_checkpoint_with_changed_payload_type_or_certificate_is_refused(
     authority: ClusterAuthority,
 ):
-    """The signature covers the payload type, so a signature for another purpose is useless."""
+    """Anybody who has a checkpoint file can edit its declared payload type or its certificate.
+    Verification must then fail, or a signature could be passed off as having another purpose or
+    signer.
+    """
     file = json.loads(sign_statement(authority, authority.issue(Kind.MANAGER, "m1")))
     renamed = {**file, "payloadType": "application/json"}
     with pytest.raises(InvalidRequest):

@@ -68,7 +68,9 @@ def test_leaf_certificate_has_one_uri_and_an_empty_subject(cluster: ClusterAutho
 
 
 def test_service_certificate_has_service_name_as_common_name(cluster: ClusterAuthority) -> None:
-    """PostgreSQL uses a client certificate's common name as the database user."""
+    """PostgreSQL takes the database user from a client certificate's common name. With its own name
+    there, a service can log in by certificate.
+    """
     leaf = cluster.issue(Kind.SERVICE, "red").certificate
     assert leaf.subject.rfc4514_string() == "CN=red"
     assert not leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).critical

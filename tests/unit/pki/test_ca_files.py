@@ -20,9 +20,9 @@ from tests.harness.servers.hook_endpoint import read_system_ca_bundle
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory) -> Path:
-    """A directory of certificates without keyUsage, as most guides create them.
+    """A directory of CA and server certificates that lack the keyUsage extension.
 
-    Python 3.13 would refuse such certificates by default.
+    Most OpenSSL guides produce such certificates, but Python 3.13 refuses them by default.
     """
     directory = tmp_path_factory.mktemp("ca")
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"

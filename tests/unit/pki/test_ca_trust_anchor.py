@@ -35,7 +35,7 @@ def build_context(credential: Credential, ca: str, *, server: bool, strict: bool
 
 
 def shake_hands(server: Credential, client: Credential, ca: str, *, strict: bool = False) -> None:
-    """Run a mutual handshake in memory; both ends trust `ca` alone."""
+    """Run a mutual TLS handshake in memory, in which client and server trust only the CA `ca`."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server_end = build_context(server, ca, server=True, strict=strict).wrap_bio(
         to_server, to_client, server_side=True
@@ -64,7 +64,9 @@ def test_services_of_same_cluster_complete_mutual_tls(
 def test_service_rejects_manager_node_and_operator_certificates(
     cluster: ClusterAuthority, kind: Kind
 ) -> None:
-    """The handshake fails even though the peer includes the root CA in its chain."""
+    """All certificates of a cluster descend from one root CA, but a service must trust only other
+    services. A peer must not get around that by adding the root CA to the chain that it presents.
+    """
     service, other = cluster.issue(Kind.SERVICE, "red"), cluster.issue(kind)
     root = cluster.root.certificate.public_bytes(Encoding.PEM)
     with_root = Credential(other.certificate, other.chain_pem + root, other.key_pem)

@@ -23,8 +23,9 @@ def test_grace_period_lasts_seven_days_from_certificate_expiry() -> None:
 
 
 def test_rejoin_grace_period_starts_after_an_outage_if_the_certificate_expired_during_it() -> None:
-    """Node certificates expire while a cluster is switched off for weeks, yet the nodes must
-    reconnect afterwards without an operator's help.
+    """A node may rejoin only for a limited time after its certificate expires. If that time ran
+    while the whole cluster was switched off for weeks, no node could reconnect without an
+    operator's help.
     """
     outage = (START - DAY, START + 21 * DAY)
     assert return_deadline(START, [outage]) == START + 28 * DAY

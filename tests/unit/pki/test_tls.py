@@ -114,7 +114,9 @@ def test_key_loads_in_non_dumpable_process(cluster: ClusterAuthority, tmp_path: 
 
 
 def test_importing_the_tls_module_does_not_import_the_cryptography_package() -> None:
-    """Every imported module slows down the start of the CLI."""
+    """The CLI imports the TLS module, so any large package that it loads would slow every command's
+    start.
+    """
     script = (
         "import sys, strongroom.cluster.pki.tls, strongroom.cluster.protocol.https_client\n"
         "print([m for m in ('cryptography', 'msgspec', 'logging', 'http.client', 'asyncio', "

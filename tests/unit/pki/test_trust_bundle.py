@@ -42,7 +42,9 @@ def test_another_clusters_bundle_is_refused(
 def test_ca_not_signed_by_the_trusted_root_ca_is_refused(
     cluster: ClusterAuthority, other_cluster: ClusterAuthority, field: str
 ) -> None:
-    """An attacker may add their own CAs to a bundle that also contains the genuine root CA."""
+    """An attacker may add their own CAs to a bundle that also contains the genuine root CA. Finding
+    that root is therefore not enough: the intermediate CAs must be signed by it.
+    """
     bundle = cluster.bundle()
     foreign: tuple[bytes, ...] = getattr(other_cluster.bundle(), field)
     smuggled = msgspec.structs.replace(

@@ -27,7 +27,7 @@ def test_value_hash_in_a_request_id_from_release_0_2_0_is_still_recognised() -> 
 
 
 def test_keyed_hash_of_a_secret_depends_on_its_value_its_name_and_the_key() -> None:
-    """A trailing newline is part of a secret's value, so it changes the hash."""
+    """Even two values that differ only by a trailing newline must get different hashes."""
     marks = [
         private_mark(KEY, "db", GUESSES[1]),
         private_mark(KEY, "db", SecretBytes(b"hunter2\n")),

@@ -303,7 +303,9 @@ def test_endless_response_raises_payload_too_large(tmp_path: Path) -> None:
 def test_rejected_client_certificate_raises_unauthenticated(
     cluster: ClusterAuthority, method: str
 ) -> None:
-    """A rejected caller changed nothing, so the error must not report an unknown outcome."""
+    """A request that fails in the TLS handshake was never executed. The error must report failed
+    authentication, instead of leaving the user unsure whether the request took effect.
+    """
     manager, foreign = cluster.issue(Kind.MANAGER), ClusterAuthority().issue(Kind.NODE)
     closed = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
     refused = tls.client_context(cluster.control_der, foreign.chain_pem, foreign.key_pem)
@@ -315,7 +317,9 @@ def test_rejected_client_certificate_raises_unauthenticated(
 def test_next_manager_is_tried_after_certificate_is_rejected(
     cluster: ClusterAuthority, method: str
 ) -> None:
-    """A manager whose clock is behind refuses a new certificate that the others accept."""
+    """A manager whose clock is behind refuses a new client certificate as not yet valid. Other
+    managers may accept it, so the client must not give up after one refusal.
+    """
     manager, node = cluster.issue(Kind.MANAGER), cluster.issue(Kind.NODE)
     refusing = tls.server_context(
         manager.chain_pem, manager.key_pem, ClusterAuthority().control_der
@@ -354,7 +358,9 @@ def test_connection_lost_after_authenticated_post_raises_outcome_unknown(cluster
 
 
 def test_status_413_is_received_while_large_body_is_still_being_sent(cluster: ClusterAuthority):
-    """The server responds and closes the connection before it has read the whole request."""
+    """A server may refuse an oversized request and close the connection while the client is still
+    sending. The client must return that response instead of a connection error.
+    """
 
     async def too_large(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 413, "headers": []})

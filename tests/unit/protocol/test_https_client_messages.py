@@ -15,7 +15,10 @@ CHUNKED = OK + b"transfer-encoding: chunked\r\n\r\n"
 
 
 def parse_response(raw: bytes, step: int, method: str = "GET") -> tuple[ResponseParser, bytes]:
-    """Parse `raw` in pieces of `step` bytes, then EOF if needed; return the parser and the body."""
+    """Feed the HTTP response `raw` to a parser, `step` bytes at a time; return the parser and body.
+
+    If the parser still expects data at the end, tell it that the connection has closed.
+    """
     parser, body = ResponseParser(method), b""
     for at in range(0, len(raw), step):
         body += b"".join(parser.feed(raw[at : at + step]))

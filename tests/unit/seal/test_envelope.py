@@ -77,8 +77,8 @@ def test_sealed_size_predicts_the_length_of_a_sealed_record(
 def test_associated_data_of_a_record_matches_aead_frame(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
-    """For speed, records build their associated data without `aead.frame`. Both ways must give the
-    same bytes.
+    """For speed, record encryption builds its AEAD associated data itself instead of calling the
+    general encoder `aead.frame`. This shortcut must produce exactly the same bytes as the encoder.
     """
     bound = aead.frame(b"\x01", KIND.encode(), engine_key, (1).to_bytes(4), (7).to_bytes(8))
     info = b"strongroom record 1|" + KIND.encode()

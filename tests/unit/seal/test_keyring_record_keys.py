@@ -22,7 +22,7 @@ class ConstantEntropy(SeededEntropy):
     """A broken random source that returns only zeros."""
 
     def token(self, size: int) -> bytes:
-        """Return zeros."""
+        """Return `size` zero bytes instead of random bytes."""
         return bytes(size)
 
 
@@ -145,9 +145,9 @@ def test_key_cache_is_bounded_and_ignores_failed_decryptions(
 def test_record_with_a_legacy_random_nonce_decrypts_without_caching_its_derived_key(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
-    """A derived key is cached only if the record's nonce contains a counter. The random nonces of
-    release 0.1.0 therefore bypass the cache, except for the one in four million that looks like a
-    counter.
+    """Release 0.1.0 encrypted each record with its own derived key and a random nonce, so caching
+    those keys would be useless. A key is cached only if the nonce contains a counter, as newer
+    nonces do. Only one random nonce in four million looks like that by chance.
     """
     bound, info, key = b"place", b"info", keyring.epoch_key(1)
     salt, nonce = entropy.token(aead.SALT_SIZE), b"\xff" + entropy.token(aead.NONCE_SIZE - 1)

@@ -220,8 +220,8 @@ def test_key_returned_by_opening_a_seal_file_can_rewrite_that_file(
 def test_first_advice_after_a_wrong_unlock_key_needs_no_unlocked_manager(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
-    """After a power loss every manager is locked, so advice to list the unlock keys with a command
-    would be useless.
+    """After a power loss every manager is locked, so the command that lists unlock keys cannot
+    work. The error for a wrong key must therefore begin with advice that needs no such command.
     """
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     with pytest.raises(PermissionDenied) as refusal:

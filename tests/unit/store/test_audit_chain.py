@@ -95,7 +95,7 @@ async def read_audit_records(
 
 
 async def commit_audited_writes(store: SealedStore, count: int) -> str:
-    """Commit `count` audited writes; return the id of an audit chain with several records."""
+    """Commit `count` audited writes, and return the id of one of the audit log's hash chains."""
     for number in range(count):
         await store.commit(
             Write((Create(build_node_record(f"n{number}")),), audit=(build_entry(f"n{number}"),))

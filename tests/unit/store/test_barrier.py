@@ -26,7 +26,11 @@ from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 class CountingEngine:
-    """Wraps a storage engine to count quorum reads, return old revisions or delay watch events."""
+    """Wraps a storage engine, and counts its quorum reads (calls of `barrier`).
+
+    A test can also delay its change events, or make commits return an old revision, as after a
+    restore.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -99,7 +103,10 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_predates_the_r
 
 
 async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab: StoreFixture):
-    """A manager that was suspended after its last commit may have missed newer writes."""
+    """A manager skips the quorum read if it has just committed a write, which proves that its data
+    is current. An older commit proves nothing: the manager may have been suspended since, and
+    missed other managers' writes.
+    """
     engine, store = await open_counting_store(lab)
     begun = store.moment()
     await create_node(store, "n1")
@@ -112,8 +119,9 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab
 async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_slow_to_reach_memory(
     lab: StoreFixture, waited_s: float, barriers: int
 ) -> None:
-    """A recent commit normally proves that a manager's in-memory copy of the store is current. If
-    the commit is slow to reach that copy, another manager may have deleted a record meanwhile.
+    """A manager skips the quorum read if a recent commit proves that its in-memory data is current.
+    If it had to wait long for that commit to reach memory, it must do the read after all. Otherwise
+    it could serve a record that another manager deleted meanwhile.
     """
     engine, store = await open_counting_store(lab)
     begun = store.moment()

@@ -38,7 +38,7 @@ def build_pending(
 
 
 def split_into_batches(*writes: Pending) -> list[list[int]]:
-    """Split the given writes into batches; return each batch as a list of the writes' positions."""
+    """Batch the writes as the store does, and return each batch as indexes into `writes`."""
     queue, batches = deque(writes), []
     while batch := take_batch(queue):
         batches.append([writes.index(write) for write in batch])

@@ -152,9 +152,9 @@ async def test_store_sends_only_one_transaction_at_a_time_to_the_storage_engine(
 async def queue_behind_slow_commit(
     lab: StoreFixture, callers: int
 ) -> tuple[SealedStore, asyncio.Task[int]]:
-    """Start a slow transaction of `callers` writes, and queue one more write behind it.
+    """Commit `callers` concurrent writes in one slow transaction, during which one more is queued.
 
-    Return the store and the asyncio task of the queued write.
+    Return the store, and the asyncio task of that last write.
     """
     engine, store = await open_unreliable_store(lab)
     transact, queued = engine.transact, []

@@ -12,7 +12,10 @@ LASTING = sorted(set(Kind) - RETURNING)
 
 
 def build_history(kind: Kind, *states: tuple[int, bytes]) -> History:
-    """Return a history that has seen the given (generation, ciphertext) versions of one record."""
+    """Return a `History`, the store's replay detector, that has seen these states of one record.
+
+    Each state is a pair of the record's write count and its ciphertext.
+    """
     seen = History()
     for generation, sealed in states:
         assert seen.admit(kind, KEY, generation, sealed) is None

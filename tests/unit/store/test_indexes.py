@@ -54,7 +54,11 @@ def build_rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
 
 
 def list_held_versions(*rollouts: RolloutRecord) -> list[int | None]:
-    """Return the old secret version that the rollouts keep on each of nodes ONE, TWO and NEW."""
+    """Return which old secret version each of three nodes must keep during these rollouts.
+
+    The nodes are `ONE`, `TWO` and `NEW`, in that order. None means that the node keeps no old
+    version.
+    """
     holds = RolloutHolds(rollouts)
     return [holds.version(build_task(node), SECRET) for node in (ONE, TWO, NEW)]
 
@@ -104,7 +108,7 @@ def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
 def build_update(
     rollout_id: str = "r1", *, references: tuple[SecretReference, ...]
 ) -> RolloutRecord:
-    """Return the rollout of a service update whose old spec has the given secret references."""
+    """Return an unfinished rollout of a service update; `references` are its former secrets."""
     return build_rotation(
         rollout_id,
         what=RolloutKind.SERVICE,
@@ -145,7 +149,7 @@ def test_only_the_newest_unfinished_rollout_of_a_service_keeps_old_secrets_in_us
 
 
 class CountedReferences(tuple[SecretReference, ...]):
-    """A service's secret references, which count how often they are iterated."""
+    """A tuple of a service's secret references that counts how often it is iterated over."""
 
     __slots__ = ()
     looks = 0
@@ -156,7 +160,10 @@ class CountedReferences(tuple[SecretReference, ...]):
 
 
 def test_checking_whether_a_rollout_still_needs_a_secret_scans_no_service_specs() -> None:
-    """Scanning service specs would slow every listing of secrets while many rollouts run."""
+    """Listing secrets checks, for each secret, whether a service in mid-update still uses it. If
+    each check searched those services' old settings, the listing would be slow while many updates
+    run.
+    """
     holds = RolloutHolds([build_update(references=CountedReferences([build_reference(SECRET)]))])
     CountedReferences.looks = 0
     for number in range(100):

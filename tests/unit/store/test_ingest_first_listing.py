@@ -41,8 +41,8 @@ class CompactedEngine(UnreliableEngine):
         self._meanwhile = meanwhile
 
     async def list_page(self, *args: object, **kwargs: object) -> Page:
-        """Return a page of records from the wrapped engine, except that one call raises
-        `Compacted`.
+        """Return a page of records, but raise `Compacted` once, on the call that the test has
+        chosen.
         """
         self._left -= 1
         if self._left == 0:
@@ -70,7 +70,10 @@ async def test_initial_load_restarts_after_a_compaction(lab: StoreFixture, after
 
 
 class StallingEngine(UnreliableEngine):
-    """Wraps a storage engine so that `pages` page reads fail, starting with read number `after`."""
+    """Wraps a storage engine to simulate a brief loss of quorum while records are being listed.
+
+    Starting with call number `after`, `list_page` fails `pages` times in a row.
+    """
 
     def __init__(self, lab: StoreFixture, *, after: int, pages: int) -> None:
         super().__init__(lab.engine)

@@ -16,7 +16,10 @@ from tests.harness.simulation.skipping_loop import SkippingLoop
 
 
 class QuorumlessEngine:
-    """A fake storage engine whose reads time out. Without a `leader`, status calls hang too."""
+    """A fake storage engine that has lost its quorum, so that its reads time out.
+
+    `status` reports the given `leader`, or hangs if that is None.
+    """
 
     def __init__(self, leader: str | None) -> None:
         self._leader = leader

@@ -33,7 +33,10 @@ Content = dict[bytes, tuple[str, int, bytes]]
 
 
 async def read_content(engine: Engine, keyring: Keyring) -> Content:
-    """Return kind, generation and plaintext of every record, including audit records, by key."""
+    """Decrypt every stored record, including the audit log.
+
+    Return a dictionary from each storage key to the record's (kind, write count, plaintext).
+    """
     found = {}
     async for kind, key, sealed in engine_source(engine, keyring)():
         opened = open_record(keyring, kind=kind, engine_key=key, sealed=sealed)
@@ -43,7 +46,7 @@ async def read_content(engine: Engine, keyring: Keyring) -> Content:
 
 @dataclass
 class Migration:
-    """A store with sample records, plus an empty storage engine and a new keyring to copy it to."""
+    """A test setup for migrating a store with sample records to an empty database with new keys."""
 
     lab: StoreFixture
     target: SqliteEngine

@@ -66,8 +66,9 @@ def _fields(found: object) -> tuple[msgspec.structs.FieldInfo, ...]:
 
 
 def test_no_field_added_since_store_format_3_has_a_float_default() -> None:
-    """Older store formats refuse new fields, so a new field must be omitted while it has its
-    default. msgspec recognises a default by object identity, which is unreliable for floats.
+    """A store in an older format refuses records with newer fields, so such fields must be omitted
+    while they have their default. msgspec detects defaults by object identity, which is unreliable
+    for floats. A float default could thus be written, and get the record refused.
     """
     for path in (*INTRODUCED[FORMAT_3], *INTRODUCED[FORMAT_4]):
         kind, *fields = path.split(".")

@@ -40,7 +40,7 @@ def _is_within(path: str, entries: Iterable[str]) -> bool:
 
 
 def _declared_format(path: str) -> int:
-    """Return the oldest store format in which `check_writable` allows the field at `path`."""
+    """Return the first store format in which the record field `path` may be written."""
     numbers = (number for number, entries in INTRODUCED.items() if _is_within(path, entries))
     return max(numbers, default=GATED_BY_THEIR_WRITER.get(path, FIRST_FORMAT))
 
@@ -59,10 +59,10 @@ def test_no_field_of_a_released_format_is_removed_or_renamed() -> None:
 
 
 def test_new_field_of_an_existing_record_type_is_not_encoded_if_it_has_its_default() -> None:
-    """The store refuses new fields until `upgrade finish`, so writing a new field's default would
-    make the whole record unwritable.
+    """Until an admin runs `upgrade finish`, the store refuses records that contain new fields. If a
+    new field were encoded even with its default, no record of that type could be written.
 
-    Nor may the record be encoded as an array, because the store detects new fields by name.
+    The store detects new fields by name, so these records must not be encoded as arrays either.
     """
     added = {entry for entries in INTRODUCED.values() for entry in entries}
     added |= GATED_BY_THEIR_WRITER.keys()

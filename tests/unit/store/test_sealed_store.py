@@ -214,7 +214,9 @@ async def test_many_concurrent_updates_of_one_record_all_succeed(store: SealedSt
 
 
 async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreFixture) -> None:
-    """A retried update races with other managers and new callers, so it can lose many times."""
+    """An update is retried when another writer has changed the same record first. In a busy cluster
+    that can happen many times in a row, so a low retry limit would fail valid requests.
+    """
     rival = await lab.open("m1")
     await create_node(rival, build_node_record("n1", name="0"))
     lost: list[int] = []
@@ -491,7 +493,10 @@ async def test_id_of_a_removed_node_cannot_be_reused(store: SealedStore) -> None
 
 
 class LaggingEngine:
-    """Wraps a storage engine, and withholds its watch events until `barrier` is first called."""
+    """Wraps a storage engine to simulate a manager that lags behind the others.
+
+    It delivers no change events until the manager asks for the latest revision with `barrier`.
+    """
 
     def __init__(self, lab: StoreFixture) -> None:
         self._engine = lab.engine

@@ -14,7 +14,7 @@ from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 async def write_history(store: SealedStore) -> None:
-    """Create ten nodes and a name record; remove one node; remove and recreate the name record."""
+    """Fill the store with sample writes that create, remove and recreate records."""
     name = NameRecord(id="node/a", owner="n1")
     for number in range(10):
         await store.commit(Write((Create(build_node_record(f"n{number}")),)))

@@ -251,7 +251,9 @@ def test_make_tools_selects_exactly_the_etcd_versions_that_managers_accept(tmp_p
 def test_make_on_macos_or_windows_suggests_the_docker_command_from_the_readme(
     tmp_path, target, kernel, name
 ):
-    """macOS and Windows may lack GNU tools, so the advice to use Docker must print without them."""
+    """Strongroom runs only on Linux, so on other systems `make` advises using Docker. Those systems
+    may lack GNU tools, so `make` must not fail on a missing tool before it prints that advice.
+    """
     programs = tmp_path / "bin"
     write_program(programs / "uname", f"echo {kernel}")
     for program in ("bash", "cat", "dirname", "id", "make"):

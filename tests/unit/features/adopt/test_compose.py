@@ -19,7 +19,10 @@ def build_service(owner: str) -> dict[str, Any]:
 
 
 def build_task_reply(**task: object) -> tuple[int, Any]:
-    """Return a canned response that lists one task, with the given fields."""
+    """Return the HTTP status and body with which a fake manager lists a service's only task.
+
+    Keyword arguments override the task's fields.
+    """
     shown = {"node": "n1", "node_state": "ready", "spec_number": 3, "references": [], **task}
     return 200, {"tasks": [shown], "ended": [], "waiting": ""}
 
@@ -78,7 +81,11 @@ def test_compose_up_keeps_service_settings_that_an_operator_made(
 
 
 def stub_service(manager, labels, shown=None, **spec):
-    """Make the fake manager report a Compose-owned service with extra labels and spec fields."""
+    """Make the fake manager serve a service `db` that belongs to a Compose project.
+
+    `labels` and `spec` extend the service's settings. `shown` overrides fields of the response to
+    `GET /v1/services/db`.
+    """
     found = build_service("shop@n1")
     found["spec"] |= {"labels": {"compose": "shop@n1", **labels}, **spec}
     manager.on("GET /v1/services", (200, {"services": [found]}))

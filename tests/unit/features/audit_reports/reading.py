@@ -49,7 +49,9 @@ class Archive:
         )
 
     async def export(self, secret: str) -> Path:
-        """Create a secret, move the audit log into a new archive, and return its path."""
+        """Create a secret to produce an audit entry, archive the audit log, and return the file's
+        path.
+        """
         await self.lab.create_secret(secret, b"CANARY-7f3a")
         checkpoint = await self._trim.trim((), _build_entry)
         return self.directory / checkpoint.export

@@ -163,8 +163,9 @@ def sign_checkpoint(authority: ClusterAuthority) -> dict[str, Any]:
 def test_audit_verify_sends_a_saved_checkpoint_and_reports_whether_the_log_matches_it(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
-    """A checkpoint can reveal that the store was rolled back. So that a rolled-back manager still
-    responds, the request of `audit verify` demands no minimum store revision.
+    """A saved audit checkpoint can reveal that the store was rolled back. Requests normally demand
+    a store at least as recent as the client last saw. `audit verify` must not, or a rolled-back
+    manager could not respond to it.
     """
     manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(authority)))
     found = {

@@ -49,7 +49,10 @@ async def lab(stores: StoreFixture) -> DispatchLab:
 
 
 async def find_deliveries(lab: DispatchLab, **filters: str) -> list[tuple[object, list[str]]]:
-    """Return the node name and the delivered objects' names for each matching audit entry."""
+    """Return the deliveries in the audit log that match `filters`.
+
+    Each is a pair of the receiving node and a list of the secrets and configs that it was sent.
+    """
     found = map(with_delivery_names, await read_audit_entries(AuditQuery(lab.requests), **filters))
     return [
         (entry["caller"], sorted(str(entry["detail"]).split(", ")))

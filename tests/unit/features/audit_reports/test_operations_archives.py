@@ -55,7 +55,9 @@ async def test_archive_verifies_although_its_predecessor_is_missing(archive: Arc
 async def test_damaged_or_missing_archive_is_reported_as_broken(
     archive: Archive, damage: str
 ) -> None:
-    """Damage includes overwriting the newest archive file with a copy of an older one."""
+    """Verification must notice an audit archive that was altered, truncated, deleted or replaced
+    with a copy of an older archive.
+    """
     old, newest = [await archive.export(name) for name in ("a", "b")]
     assert {report["verdict"] for report in (await archive.verify_files()).values()} == {"whole"}
     content = newest.read_bytes()

@@ -38,7 +38,7 @@ async def read_chain(stores: StoreFixture, stream: str) -> list[AuditRecord]:
 
 
 def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
-    """Return the audit entries, with the caller falsified in each entry about `SECRET_NAME`."""
+    """Return a copy of the audit entries that blames somebody else for the secret `SECRET_NAME`."""
     return tuple(
         msgspec.structs.replace(entry, caller="somebody else")
         if SECRET_NAME in entry.resource
@@ -48,7 +48,10 @@ def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
 
 
 async def rewrite_chain(stores: StoreFixture, stream: str) -> None:
-    """Rewrite an audit chain with a forged caller, and seal it so that it still verifies."""
+    """Falsify who created a secret in the audit log, as a compromised manager could.
+
+    The records of the hash chain `stream` are hashed and encrypted again, so they still verify.
+    """
     links = await read_chain(stores, stream)
     head = ChainHead(links[0].manager_id, links[0].boot, links[0].lane)
     for old in links:
@@ -63,7 +66,7 @@ async def rewrite_chain(stores: StoreFixture, stream: str) -> None:
 
 
 async def find_creators(lab: ControlLab) -> set[str]:
-    """Return the callers who created the attacker's secret, according to the audit log."""
+    """Return the callers that the audit log names as creators of the secret `SECRET_NAME`."""
     page = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(resource="secret"))
     entries = cast("list[dict[str, Any]]", page["entries"])
     return {entry["caller"] for entry in entries if SECRET_NAME in entry["resource"]}
@@ -76,7 +79,10 @@ async def find_creators(lab: ControlLab) -> set[str]:
 async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
     lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
-    """A rewritten audit chain is consistent, so a manager without a checkpoint finds no fault."""
+    """A compromised manager can rewrite its audit records and recompute their hashes, so that
+    ordinary verification passes. Only a checkpoint signed before the rewrite still has the original
+    hash.
+    """
     await second.create_secret(SECRET_NAME)
     await lab.create_secret("another")
     signer = Signer(lab)

@@ -167,7 +167,9 @@ async def test_verification_of_an_intact_store_counts_the_records_of_all_audit_c
 async def test_verification_detects_tampering_with_the_audit_log_or_other_records(
     lab: ControlLab, stores: StoreFixture, audit: AuditQuery, damage: str
 ) -> None:
-    """The attacker can write to the storage engine, but has no key."""
+    """An attacker with write access to the database needs no encryption key to delete a record,
+    copy one over another, or put back an old one. Verification must report each of these.
+    """
     await lab.create_secret("db")
     secret = lab.view.secret_by_name("db")
     assert secret is not None

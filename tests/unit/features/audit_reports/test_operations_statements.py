@@ -54,7 +54,7 @@ async def read_rows(stores: StoreFixture) -> Rows:
 
 
 async def restore_rows(stores: StoreFixture, old: Rows) -> None:
-    """Roll the storage engine back to the `old` rows, including the audit chains."""
+    """Reset the whole database, including the audit log, to the previously saved rows `old`."""
     now = await read_rows(stores)
     changes: list[Operation] = [Delete(key) for key in now.keys() - old.keys()]
     changes += [Put(key, value) for key, value in old.items() if now.get(key) != value]
@@ -141,7 +141,9 @@ async def test_audit_checkpoint_still_verifies_after_a_restore_that_lost_no_audi
 async def test_audit_record_whose_digest_differs_from_a_signed_checkpoint_is_reported(
     lab: ControlLab, statements: AuditStatements, signer: Signer
 ) -> None:
-    """An attacker with the keys can rewrite a chain, but not a checkpoint signed earlier."""
+    """An attacker with the store's keys can rewrite the audit log, but not a checkpoint saved
+    earlier. A hash that differs between the two is therefore evidence of tampering.
+    """
     await lab.create_secret("a")
     whole = await statements.make(AUDITOR)
     proven = audit_statement.verify_statement(whole, [signer.control], TRUST_DOMAIN)

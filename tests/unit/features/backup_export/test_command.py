@@ -67,7 +67,7 @@ def disk() -> Iterator[Path]:
 
 @pytest.fixture
 def piped(run: Run) -> Piped:
-    """Run a command whose standard output is a pipe, and return what came through it."""
+    """A function that runs a command with a pipe as stdout, and returns its result and output."""
 
     def run_into_pipe(*words: str, stdin: bytes = KEY) -> tuple[CommandResult, bytes]:
         reader, writer = os.pipe()
@@ -91,7 +91,9 @@ def _accept_secrets(manager: Canned) -> None:
 
 
 def _list_created_secrets(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
-    """Return the value and the labels of each secret that was created."""
+    """Return the value and labels of each secret that the fake manager was asked to create, by
+    name.
+    """
     posted = [
         request for request in manager.requests if request.path.startswith("/v1/secrets?name=")
     ]

@@ -96,8 +96,9 @@ async def test_cancelled_scheduled_backup_leaves_no_file(
 
 
 async def test_backup_to_a_full_disk_reports_an_error_and_keeps_the_previous_backup(lab: BackupLab):
-    """No space is reserved for the store on a separate backup disk, so a backup fails there only if
-    it does not fit.
+    """A backup that does not fit must not cost the last good one. A backup that does fit must
+    succeed even on a tiny disk, because a separate backup disk needs no space reserved for the
+    store.
     """
     with unmount_afterwards(lab.directory / "mounts") as mounts:
         directory = mount_filesystem(mounts / "small", "tmpfs", "size=64k")

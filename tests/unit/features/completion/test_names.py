@@ -101,7 +101,9 @@ def test_completion_prints_only_valid_names_from_the_cluster_chosen_by_the_conte
 def test_completion_drops_a_name_that_contains_a_shell_command(
     authority, files, manager, run, monkeypatch
 ):
-    """Without `check_name`, a hostile manager could make Tab insert a shell command."""
+    """Tab completion inserts names that come from a manager. If they were not validated, a hostile
+    manager could put `n1;reboot` on the user's command line.
+    """
     files.save(build_client_context(authority, (manager.endpoint,)))
 
     def complete_node():

@@ -82,7 +82,10 @@ def test_dev_shell_ignores_the_users_saved_cluster_contexts(tmp_path, monkeypatc
 
 
 def test_commands_reach_the_dev_cluster_when_only_the_path_variable_is_inherited(tmp_path):
-    """Tools such as tox pass on PATH, and remove the variables that they do not know."""
+    """Tools such as tox keep PATH but remove unknown environment variables. Commands that they run
+    inside `strongroom dev` must still use the temporary cluster, or they could change the user's
+    real one.
+    """
     directory = tmp_path / "dev"
     (directory / dev_paths.CONTEXTS).mkdir(parents=True)
     link_programs(directory)

@@ -17,7 +17,9 @@ def get_current_revision(lab: ControlLab) -> str:
 async def read_events(
     events: Events, since: str | None, principal: Principal = ADMIN, wanted: EventFilter = ALL
 ) -> list[dict[str, Any]]:
-    """Return all events up to now, omitting the stream's progress markers."""
+    """Return the cluster's events from `since` until now, without lines that only report a
+    revision.
+    """
     stream = await events.open(lambda: principal, wanted, since=since)
     lines = [dict(line) async for line in stream]
     assert set(lines[-1]) == {"revision"}

@@ -66,7 +66,10 @@ async def test_refused_or_finished_request_releases_its_stream_slot(lab: ApiLab)
 
 
 async def wait_until_ended(streams: "list[asyncio.Task[ApiResponse]]", count: int) -> None:
-    """Wait until `count` streams have ended, then briefly more in case another stream ends."""
+    """Wait until `count` of the event streams have ended.
+
+    Then wait a little longer, so that the caller can notice if too many streams end.
+    """
     async with asyncio.timeout(60):
         while sum(stream.done() for stream in streams) < count:  # noqa: ASYNC110  # any of them
             await asyncio.sleep(0.01)

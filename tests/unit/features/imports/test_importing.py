@@ -106,8 +106,9 @@ def test_an_interrupted_import_is_completed_by_running_it_again(
 def test_import_replaces_existing_secrets_only_with_the_rotate_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """With `--rotate`, an import creates its new secrets first, so that no existing secret has been
-    replaced yet if the manager refuses their labels.
+    """Without `--rotate`, a name that already exists stops the whole import. With it, new secrets
+    are created before existing ones are replaced, so that a refused creation leaves the existing
+    values unchanged.
     """
     stored = OldManager(manager, db_password="a" * 26)
     done = run("secret", "import", "-", stdin=ENV)
@@ -180,7 +181,9 @@ def test_invalid_import_file_is_refused_before_any_request(
 
 
 def stub_batch_import(manager: Canned, *created: Any) -> None:
-    """Make the fake manager accept batch imports; `created` holds the responses that it sends."""
+    """Make the fake manager support batch imports, and reply to them with the responses in
+    `created`.
+    """
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     manager.on(f"POST {PROBE}", (200, {"same": [], "request_ids": {}}))
     manager.on("POST /v1/imports/secrets", *created)

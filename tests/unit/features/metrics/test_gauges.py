@@ -37,7 +37,7 @@ DAY_S = 86_400.0
 
 
 class MeasuredManager:
-    """A manager's store and metrics, connected so that tests can change state and read samples."""
+    """A test manager with metrics, so that a test can change its store and then read the gauges."""
 
     def __init__(self, control: ControlLab, metrics: Metrics, clock: Clock) -> None:
         self.control = control
@@ -63,7 +63,7 @@ class MeasuredManager:
         )
 
     async def read(self) -> dict[str, float]:
-        """Return all samples by `name` or `name{label,...}`."""
+        """Return the current value of every metric, keyed by `name` or `name{label_value,...}`."""
         text = self.metrics.render(await self.gauges.read()).decode()
         return {
             sample.name

@@ -28,7 +28,10 @@ class FakeNodes:
     async def fetch(
         self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
     ) -> LogChunk:
-        """Record the request, wait until `gate` is set, and return the node's log lines."""
+        """Record a request for a node's logs, and return that node's prepared log lines.
+
+        A test can delay the response by clearing the event `self.gate`.
+        """
         self.requests.append((node_id, service_id, tail, after_s))
         self.arrived.put_nowait(None)
         await self.gate.wait()
@@ -39,7 +42,7 @@ class FakeNodes:
 
 
 class LoggingService:
-    """The service `web` of team red, which has logs enabled and runs on fake nodes."""
+    """A test setup with one service, `web`, whose logs can be read from fake nodes."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -59,7 +62,9 @@ class LoggingService:
         await self.lab.run_rounds(self.lab.duty())
 
     async def list_log_reads(self) -> list[tuple[object, object]]:
-        """Return (caller, allowed) for each audited read of the logs."""
+        """Return a (caller, was allowed) pair for each attempt to read service logs in the audit
+        log.
+        """
         audit = AuditQuery(self.lab.requests)
         page = await audit.read(ADMIN, AuditFilter(action="service.logs"))
         entries = cast("list[dict[str, Any]]", dict(page)["entries"])

@@ -99,8 +99,9 @@ async def test_log_read_is_audited_before_any_node_responds(stage: LoggingServic
 async def test_following_logs_is_audited_once_per_caller_and_interval(
     stage: LoggingService,
 ) -> None:
-    """Polls that continue a log read with a cursor are audited only once per interval. Because a
-    cursor can be forged, a caller's first read is audited even if it has one.
+    """Following a service's logs polls repeatedly, so auditing every poll would flood the audit
+    log. A caller's first request is always audited, even if it claims to continue an earlier read,
+    because that claim can be forged.
     """
     after = {stage.ids["n1"]: 1.0}
     for _ in range(3):
@@ -176,7 +177,10 @@ async def test_log_request_with_a_tail_length_out_of_range_is_refused(
 async def flood_with_reads(
     stage: LoggingService,
 ) -> tuple[list[asyncio.Task[dict[str, object]]], int]:
-    """Start more log reads than one team may run; return the accepted reads and their count."""
+    """Start more concurrent requests for service logs than one team is allowed.
+
+    Return the asyncio tasks of the requests that were not refused, and their number.
+    """
     stage.nodes.gate.clear()
     team = [operator(f"d{number}", Role.DEPLOYER, team="red") for number in range(9)]
     reading = [

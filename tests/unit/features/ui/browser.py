@@ -30,7 +30,10 @@ class Browser:
         return self.send("GET", target, **headers)
 
     def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> PageResponse:
-        """Send a request; headers are named with `_` for `-`."""
+        """Send an HTTP request, and return the response.
+
+        Keyword arguments become headers, with underscores in their names replaced by hyphens.
+        """
         return asyncio.run(self._send(method, target, body, headers))
 
     async def _send(

@@ -18,7 +18,11 @@ LIMIT = f"max_bytes={RESPONSE_LIMIT}"
 def build_receipt(
     node: str, version: int, since: int, acked: int = 0, dropped: int = 0
 ) -> dict[str, Any]:
-    """Build the API's record of one delivery. Times are hours of the day; 0 means never."""
+    """Return the API's record of delivering a secret version to a node.
+
+    `since`, `acked` and `dropped` are the hours of the day at which the version was sent,
+    acknowledged and deleted. For the last two, 0 means that it has not happened.
+    """
     return {
         "secret": "db",
         "secret_id": "s" * 26,

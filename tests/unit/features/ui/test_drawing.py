@@ -73,7 +73,9 @@ def strip_tags(html: str) -> str:
 
 
 def test_node_in_unknown_state_is_labelled_not_connected_yet() -> None:
-    """After a restore nodes are in the state `unknown`, so "never connected" would be wrong."""
+    """After a restore, even nodes that were connected before are in the state `unknown`. The label
+    "never connected" would be wrong for them.
+    """
     (drawn,) = picture([], {"nodes": [build_node("n1", "unknown")]}).below
     assert drawn.away == "not connected yet"
 

@@ -102,7 +102,10 @@ def test_cross_site_requests_are_refused(client: Browser, headers: dict[str, str
 def test_dns_rebinding_would_succeed_without_host_check(
     client: Browser, guarded: Guard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If an attacker's domain resolves to 127.0.0.1, browsers treat the UI as part of that site."""
+    """If an attacker's domain resolves to 127.0.0.1, a browser treats the local web UI as part of
+    the attacker's site. The UI must reject that domain in the Host header, or the site could read
+    its pages.
+    """
     rebound = {"host": "evil.example"}
     assert client.get("/", **rebound).status == 421
     monkeypatch.setattr(guarded, "_host", "evil.example")

@@ -74,7 +74,9 @@ def test_ui_does_not_use_a_port_that_is_busy_on_any_loopback_address(
 
 
 def test_explicit_listen_address_is_the_only_address_bound() -> None:
-    """A container needs an explicit address, because the host cannot reach its loopback."""
+    """By default the web UI listens on loopback, which cannot be reached from outside a container.
+    A user can therefore choose another address, and the UI must then listen nowhere else.
+    """
     (listener,) = listen(0, SECOND[1])
     with listener:
         assert listener.getsockname()[0] == SECOND[1]

@@ -18,7 +18,9 @@ WORDS = [f"word{number}" for number in range(60)]
 
 
 def render_on_terminal(columns: int) -> list[str]:
-    """Print a long step and a long check on a terminal of this width, and return the lines."""
+    """Print long lab messages on a pseudo-terminal that is `columns` wide, and return the lines
+    shown.
+    """
     terminal, inside = pty.openpty()
     termios.tcsetwinsize(inside, (24, columns))
     with os.fdopen(inside, "w") as out:

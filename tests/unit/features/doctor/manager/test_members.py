@@ -113,7 +113,9 @@ async def test_doctor_names_nodes_with_expired_certificates(cluster: Initialised
 async def test_doctor_reports_an_unreachable_manager_as_insecure(
     cluster: InitialisedCluster,
 ) -> None:
-    """The fixture's manager opens no ports, so it is unreachable."""
+    """The manager in this test listens on no port, so `doctor` cannot reach it. A locked manager
+    could be the cause, so the report must suggest `strongroom unlock`.
+    """
     check = (await run_checks(cluster))[f"manager {cluster.config.name}"]
     assert check.strength is Strength.INSECURE
     assert "does not answer" in check.detail

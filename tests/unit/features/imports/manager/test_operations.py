@@ -143,7 +143,9 @@ async def test_batch_rotate_changes_nothing_if_one_secret_is_another_teams(lab):
 
 
 async def test_batch_that_removes_the_same_record_twice_is_refused(lab):
-    """The store would treat a double removal in one transaction as a broken invariant."""
+    """The store treats removing a record twice in one transaction as an internal error. Such a
+    batch must be refused as an ordinary conflict before it reaches the store.
+    """
     await create_secrets(lab, build_secret("db"))
     removal = Decision([Remove(lab.view.secret_by_name("db"))], {})
     assert imports._collect_for_one_transaction([removal]) == [removal]
@@ -245,8 +247,9 @@ async def test_keyed_hashes_of_imported_values_appear_in_no_response_or_audit_en
 async def test_only_a_still_authorised_importer_can_compare_a_value_with_the_imported_secret(
     lab, monkeypatch
 ):
-    """Values are compared by a keyed hash. Knowing the hash key must not let another operator, or
-    an importer who has lost access to the secret, confirm a guess.
+    """An operator who imported a secret may ask whether it still has a given value, by sending a
+    keyed hash. Other operators, and an importer who has lost access, must get no confirmation even
+    if they know the hash key. Otherwise they could test guesses.
     """
     await create_secrets(lab, build_secret("db"))
     assert await is_same(lab, b"hunter2")
@@ -279,8 +282,9 @@ async def test_limit_on_wrong_guesses_of_a_secret_value_is_shared_by_all_manager
 
 @pytest.mark.threat("T-176")
 async def test_each_correct_guess_of_a_secret_value_is_committed_in_its_own_transaction(lab):
-    """Only a few wrong guesses of a secret's value are allowed. If correct guesses could share a
-    transaction, one could overtake the queued wrong guesses and escape that limit.
+    """An importer may ask whether a secret has a given value, but may be wrong only a few times. If
+    a correct guess could share a transaction with others, it could overtake queued wrong guesses
+    and be confirmed before they reach that limit.
     """
     await create_secrets(lab, build_secret("db"))
     marks = [("db", compute_mark("db", b"hunter2"))]

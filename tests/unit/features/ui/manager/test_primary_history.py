@@ -22,7 +22,10 @@ __all__ = ["lab"]  # a fixture
 
 
 def build_secret(primaries, overlap_s=None, keep=50):
-    """Return a secret that had these primary versions, each for 10 seconds."""
+    """Return the record of a secret that was rotated or rolled back every 10 seconds.
+
+    `primaries` lists the number of the version that was current in each of those periods.
+    """
     first = versions.first_version(1, 0, "ada")
     secret = SecretRecord(
         id="s", name="db", versions=(first,), created_at=0, updated_at=0, next_number=2, keep=keep
@@ -37,7 +40,9 @@ def build_secret(primaries, overlap_s=None, keep=50):
 
 
 def sample_history(secret, rollouts=()):
-    """Derive the secret's history, and return the primary version at 5 s, 15 s, 25 s and so on."""
+    """Reconstruct the secret's history; return which version was current at 5 s, 15 s, 25 s and so
+    on.
+    """
     history = derive_history(secret, rollouts)
     assert history[-1].version == secret.primary.number
     moments = range(5, secret.updated_at, 10)

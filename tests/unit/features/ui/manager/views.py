@@ -12,7 +12,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 async def mark_restored(lab):
-    """Change the cluster's record as a restore does, and return the time of the restore."""
+    """Mark the cluster as just restored from a backup, and return the time of that restore."""
     lab.clock.advance(60)
     at, cluster = int(lab.clock.now_s()), lab.view.cluster[CLUSTER_ID].record
     await lab.write(
