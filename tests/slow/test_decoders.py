@@ -42,7 +42,9 @@ def test_decoder_raises_only_declared_errors_on_random_input(name: str) -> None:
     "name", [target.name for target in TARGETS.values() if not target.may_echo]
 )
 def test_decoder_raises_only_declared_errors_when_one_byte_is_changed(name: str, seed: int) -> None:
-    """Random input rarely hits single-byte fields such as version numbers, tags and curves."""
+    """Random fuzzing rarely hits one-byte fields such as version numbers and type tags. So this
+    test changes valid inputs one byte at a time, to find values that raise an unexpected exception.
+    """
     target = TARGETS[name]
     places = [(data, at) for data in target.seeds for at in range(len(data))]
     stride = max(1, len(places) // BYTES_CHANGED)
@@ -90,7 +92,10 @@ def test_fuzz_check_detects_an_undeclared_error() -> None:
 
 @pytest.mark.long
 def test_decoders_handle_memory_bombs_within_a_memory_limit() -> None:
-    """The decoders run in a separate process with a tightly limited address space."""
+    """A memory bomb is a small input that is crafted to make a decoder allocate a huge amount of
+    memory. The decoders get such inputs in a separate process with little memory, so that any such
+    allocation fails the test.
+    """
     done = subprocess.run(
         [sys.executable, "-m", "tests.search.fuzz.bombs"],
         capture_output=True,

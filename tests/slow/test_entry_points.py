@@ -63,7 +63,11 @@ def wait_for_exit(process):
 
 @pytest.fixture
 def interrupt(manager):
-    """Yield a function that runs a script and signals it while it waits for a manager or agent."""
+    """Yield a function that interrupts a waiting command.
+
+    The function starts a script, and waits until it is blocked on a request to a fake manager or
+    agent. It then sends the given signal, and returns how the script ended.
+    """
     waits, has_ended = threading.Event(), threading.Event()
 
     def hold(_request):

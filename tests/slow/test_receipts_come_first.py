@@ -46,7 +46,9 @@ async def evict(world: CrashableCluster, name: str) -> None:
 
 
 def build_actions() -> dict[str, Action]:
-    """Return every action that a scenario can contain, by name."""
+    """Return the actions from which crash scenarios are built, such as rotating a secret or
+    evicting a node. The keys are names such as "evict n1".
+    """
     actions: dict[str, Action] = {}
     for name in SECRETS:
         actions[f"rotate {name}"] = partial(rotate, name=name)
@@ -91,10 +93,12 @@ def check_exposure_marks(world: CrashableCluster, evicted: Sequence[str]) -> Non
 async def play_story(
     world: CrashableCluster, story: Sequence[str], deaths: Sequence[int | None]
 ) -> int:
-    """Run the actions of `story`, restarting the manager and retrying the action after each crash.
+    """Run the actions named in `story`. Whenever the manager crashes, restart it, check that every
+    delivery of a secret is recorded, and retry the action.
 
-    `deaths` gives, for each run of the manager, the step (such as a transaction or a message) at
-    which it crashes. Return the number of steps in its last run.
+    A step is one operation of the manager, such as a transaction or a message. `deaths` lists, for
+    each start of the manager, the number of the step at which it crashes. Return the number of
+    steps since its last start.
     """
     left = list(deaths)
     await world.start_manager(Fuse(left.pop(0)) if left else None)
@@ -123,8 +127,11 @@ STORY = (
 async def test_every_secret_delivery_is_recorded_despite_a_manager_crash_at_any_step(
     tmp_path: Path, seed: int, stride: int
 ) -> None:
-    """To save time, the quick variant of this test crashes the manager only at every fourth step.
-    The random seed chooses the first of these steps.
+    """If a crash let a secret reach a node unrecorded, evicting that node would not flag the secret
+    as compromised.
+
+    To save time, the quick variant crashes the manager only at every fourth step, from a random
+    offset.
     """
     template = await CrashableCluster.create(tmp_path / "template.db", seed)
     clean = template.copy_to(tmp_path / "clean.db")

@@ -30,7 +30,9 @@ NOTICES = {
 
 @pytest.fixture
 def frozen():
-    """Yield a socket `control.sock` in the working directory, which listens but never responds."""
+    """Imitate a hung server: yield a Unix socket that listens but never responds. It is named
+    `control.sock`, in a temporary working directory.
+    """
     with (
         reachable_directory() as directory,
         contextlib.chdir(directory),
@@ -42,7 +44,10 @@ def frozen():
 
 @contextlib.contextmanager
 def start_command(line):
-    """Start a command; yield its process and the terminal that receives its standard error."""
+    """Start a Strongroom command with its standard error on a pseudo-terminal. Yield the process
+    and the terminal's file descriptor. The first word of `line` selects the agent's CLI or the main
+    one.
+    """
     package, *words = line.split()
     terminal, stderr = pty.openpty()
     module = "strongroom.agent.cli.main" if package == "agent" else "strongroom"

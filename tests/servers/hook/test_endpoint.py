@@ -45,7 +45,9 @@ class HookServer:
         return self.status
 
     def write_hook(self, **fields: str) -> HookDirectory:
-        """Write the hook's TOML file, with `fields` overriding defaults; return its directory."""
+        """Configure a rotation hook that calls this server, and return the directory of hooks.
+        Keyword arguments override settings in the hook's TOML file.
+        """
         chain, key = self.authority.issue(self.directory, "manager", server=False)
         content = {
             "url": f"{self.url}/rotate?of=db",
@@ -144,7 +146,9 @@ async def test_untrusted_server_would_get_the_secret_if_certificate_check_were_d
 
 
 async def test_text_outside_pem_blocks_in_ca_file_is_ignored(server: HookServer) -> None:
-    """`openssl pkcs12` writes such text before each certificate."""
+    """`openssl pkcs12` writes lines such as "Bag Attributes" before each certificate. A CA file
+    that was exported with it must work without editing.
+    """
     pem = (server.directory / "ca.crt").read_bytes()
     (server.directory / "ca.crt").write_bytes(b"Bag Attributes\n    localKeyID: 01\n" + pem)
     await server.write_hook().call("party", CALL)

@@ -75,9 +75,11 @@ async def test_hook_program_receives_its_request_only_on_standard_input(
     assert all(path.startswith(("/dev/null", str(tmp_path))) for path in others), others
 
 
-async def test_hook_leaves_no_core_dump(hooks: HookDirectory, tmp_path: Path) -> None:
-    """A core size limit of 0 is not enough to prevent a dump: the kernel still pipes it to a crash
-    handler, unless the limit is exactly 1. See core(5).
+async def test_hook_program_runs_with_a_core_size_limit_of_one_byte(
+    hooks: HookDirectory, tmp_path: Path
+):
+    """A core dump would leak the passwords in a hook's memory. With a limit of 0, the kernel would
+    still pipe the dump to a crash handler; only a limit of exactly 1 prevents that. See core(5).
     """
     write_script(hooks, f"grep 'core file' /proc/$$/limits > {tmp_path}/limit")
     await hooks.call("party", CALL)
@@ -117,7 +119,9 @@ def test_hook_does_not_inherit_protection_from_the_oom_killer(managers, hooks_sc
 
 
 def is_dumped(command: list[str], directory: Path) -> bool:
-    """Run an aborting command with the highest core size limit; return whether it dumped core."""
+    """Run `command`, which must die of SIGABRT, and return whether it produced a core dump. The
+    limit on core file size is first raised as far as possible.
+    """
     raised = 'ulimit -S -c "$(ulimit -H -c)"; exec "$@"'
     child = subprocess.Popen(["sh", "-c", raised, "sh", *command], cwd=directory)
     ended = os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
@@ -374,8 +378,11 @@ def test_advised_command_removes_byte_order_mark_from_script(hooks: HookDirector
 
 
 @pytest.mark.parametrize("reads", [False, True])
-def test_programs_output_and_exit_status_are_returned_even_if_it_ignores_stdin(reads: bool) -> None:
-    """The test uses uvloop, because managers run on that event loop."""
+def test_output_and_exit_status_are_returned_even_if_a_hook_program_ignores_stdin(reads: bool):
+    """A hook program may exit without reading its input. Writing to the closed pipe must not make
+    the manager lose the program's result. The test runs on uvloop, the event loop that managers
+    use.
+    """
 
     async def exchange() -> tuple[bytes, int | None]:
         line = "wc -c; exit 3" if reads else "echo 0; exit 3"

@@ -23,7 +23,9 @@ def cluster():
 
 @pytest.fixture(autouse=True)
 def _volumes(cluster, tmp_path, monkeypatch):
-    """Point the bootstrap at the test's sockets and files, and give the managers a key file."""
+    """Let the Compose lab's bootstrap script run outside Docker, by replacing its volume paths with
+    temporary ones. The test's managers are configured to read the script's unlock key file.
+    """
     monkeypatch.setattr(bootstrap, "ADMIN", tmp_path)
     monkeypatch.setattr(bootstrap, "UNLOCK_KEY", tmp_path / "key")
     monkeypatch.setattr(bootstrap, "SAVED_KEY", tmp_path / "saved")

@@ -72,7 +72,11 @@ def resolve_compose(clone: Path, command: str) -> dict:
 
 
 def list_protections(project: dict, agent: str) -> list[bool]:
-    """Return three flags: memory is locked, volumes have noswap, and the agent forbids swap."""
+    """Return which protections against swapping a parsed Compose file enables.
+
+    The three booleans say whether the manager may lock its memory, whether all tmpfs volumes have
+    the `noswap` option, and whether the agent refuses volumes that can be swapped.
+    """
     options = [
         volume["driver_opts"]["o"]
         for volume in project["volumes"].values()
@@ -136,7 +140,9 @@ def test_any_engine_sh_refuses_to_run_while_the_lab_is_running(clone: Path) -> N
 
 
 def start_small_cluster(clone: Path, **variables: str) -> tuple[bool, str]:
-    """Run `small-cluster start`; return whether it reached the image build, and its stderr."""
+    """Run the script `small-cluster start` in `clone`, a copy of the repository. Return whether the
+    script got as far as building the Docker images, and its standard error.
+    """
     done = run_shell(clone, f"{SMALL_CLUSTER} start --key ~/key", **variables)
     return (clone.parent / "built").exists(), done.stderr
 
@@ -197,8 +203,10 @@ def test_small_cluster_refuses_to_start_on_macos_unless_gnu_coreutils_are_instal
 
 
 def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
-    """Save the unlock key's path as release 0.6.0 did; return the bind mount that Compose then
-    gives the container that unlocks the manager.
+    """Return the bind mount through which the `unlocker` container would read the unlock key.
+
+    The key's location, `file` in `directory`, is first written to the settings in the format of
+    release 0.6.0.
     """
     (clone / SETTINGS / "strongroom.unlock").write_text(f"1000:1000\n{directory}\n{file}\n")
     mounts = resolve_compose(clone, f"{SMALL_CLUSTER} compose")["services"]["unlocker"]["volumes"]

@@ -30,7 +30,9 @@ def write_program(root: Path, version: str) -> None:
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A GnuPG home with two signing keys. Its `keyring.gpg` trusts only the key `archive`."""
+    """Yield a GnuPG home directory with two signing keys, named `archive` and `stranger`. The file
+    `keyring.gpg` in it contains only `archive`, so `stranger` is untrusted.
+    """
     home = tmp_path_factory.mktemp("gpg")
     gpg = ("gpg", "--homedir", home, "--batch")
     for name in ("archive", "stranger"):
@@ -41,7 +43,9 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 class Mirror:
-    """A local Debian mirror, against which fetch_etcd.sh runs as on bookworm."""
+    """A local Debian package mirror for testing fetch_etcd.sh, the script that downloads etcd. The
+    script runs with apt configured for Debian 12 (bookworm).
+    """
 
     def __init__(self, place: Path, keys: Path) -> None:
         self.place, self.keys, self.root = place, keys, place / "debian"

@@ -13,7 +13,11 @@ SCRIPT = Path(__file__).resolve().parents[3] / "lab/compose/install_pinned.sh"
 
 
 def write_wheel(directory: Path, platform: str) -> str:
-    """Write a wheel whose module contains the directory's name; return its `--hash` option."""
+    """Write a sample Python wheel into `directory`, and return pip's `--hash` option for it.
+
+    The wheel's only module contains the directory's name, so a test can tell where an installed
+    copy came from.
+    """
     directory.mkdir(parents=True)
     file = directory / f"sample-1-py3-none-{platform}.whl"
     with ZipFile(file, "w") as wheel:

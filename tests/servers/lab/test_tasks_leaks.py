@@ -12,8 +12,9 @@ ALPHABET = string.ascii_letters + string.digits + "-_"
 
 
 def test_scanner_finds_key_in_secret_manifest_but_not_in_job_manifest(tmp_path) -> None:
-    """Detection must not depend on which random key is generated, so the sample keys cover every
-    first character and the whole range of entropy.
+    """A lab exercise hides random keys in two Kubernetes manifests, and tells students that
+    detect-secrets finds only the one in the Secret. That must be true for any key, so the test
+    tries every first character, and both low and high entropy.
     """
     draw = random.Random(0)
     keys = [first + "".join(draw.choices(ALPHABET, k=39)) for first in ALPHABET]

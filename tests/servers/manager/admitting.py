@@ -17,9 +17,10 @@ from tests.servers.manager.initialised_cluster import InitialisedCluster
 
 
 def build_admission(cluster: InitialisedCluster) -> ManagerAdmission:
-    """Return the handler of managers' join requests.
+    """Return the component that handles a new manager's request to join `cluster`.
 
-    It normally needs etcd, but its `admit` method adds no etcd member and so works on SQLite.
+    The component normally needs etcd. Its `admit` method does not change etcd's membership, so
+    tests can call that method on SQLite.
     """
     engine = cast("EtcdEngine", cluster.started.engine)
     return ManagerAdmission(

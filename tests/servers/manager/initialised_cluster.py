@@ -25,8 +25,8 @@ TRUST_DOMAIN = "test.strongroom"
 
 @dataclass
 class InitialisedCluster:
-    """A newly initialised cluster: its configuration, keys, open store and the manager's business
-    logic.
+    """A newly initialised cluster with one manager, which tests call directly instead of over the
+    network. It holds the manager's configuration, keys, open store and request handlers.
     """
 
     config: Config

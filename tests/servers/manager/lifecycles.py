@@ -26,7 +26,7 @@ def config(tmp_path: Path) -> Config:
 
 @asynccontextmanager
 async def run_manager(config: Config) -> AsyncIterator[Lifecycle]:
-    """Yield a manager's lifecycle, and stop it at the end."""
+    """Yield a manager that runs in the test's process, and stop it when the `with` block ends."""
     manager = Lifecycle(config, Clock(), Entropy())
     try:
         yield manager

@@ -19,7 +19,9 @@ from tests.unit.backup.lab import ADA
 
 @dataclass
 class Manager:
-    """A manager's seal file, store, and the components that take part in a root key rotation."""
+    """The parts of one manager that a root key rotation involves: the file with its encrypted root
+    key (`seal`), its store, and its background jobs.
+    """
 
     seal: Path
     store: SealedStore
@@ -31,7 +33,9 @@ class Manager:
 
     @classmethod
     def open(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
-        """Open the seal file, and build a manager on the given store."""
+        """Decrypt the root key file `seal` with the unlock key `key`, and return a manager that
+        uses this file and `store`.
+        """
         contents, seal_key = open_seal_file(seal, key)
         clock = cases.requests.clock
         entropy = SeededEntropy(int.from_bytes(cases.manager_id.encode()))
@@ -52,8 +56,9 @@ class Manager:
 
 
 async def advance_rotation(*managers: Manager, rounds: int = 8) -> None:
-    """Advance a root key rotation on the given managers; the first runs the cluster's background
-    jobs.
+    """Advance a root key rotation by running the managers' background jobs `rounds` times.
+
+    All given managers exchange keys. The first of them also coordinates the rotation.
     """
     for _ in range(rounds):
         for manager in managers:

@@ -60,7 +60,9 @@ def build_node_status(name: str, state: NodeState, strength: str = "secure") -> 
 async def run_service(
     cluster: InitialisedCluster, name: str, team: str, *nodes: str, **reported: Any
 ) -> ServiceRecord:
-    """Store a service with one task on each node, together with each node's status report."""
+    """Write the store records that make a service appear to run on each of `nodes`, and return the
+    service's record. Keyword arguments set fields of the status that each node reports for it.
+    """
     spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
     service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
     await write_records(cluster, service)

@@ -33,7 +33,9 @@ TIMEOUT_S = 30.0
 
 
 class EngineWithoutHolders:
-    """Wraps a real storage engine so that a test can make the lookup of lease holders fail."""
+    """Wraps a real storage engine so that a test can make `holders` fail. That method reports which
+    managers are alive and which one runs the background jobs.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -44,7 +46,9 @@ class EngineWithoutHolders:
         return getattr(self._engine, name)
 
     async def holders(self) -> dict[str, str]:
-        """Return the lease holders from the real storage engine, or fail as if it had no quorum."""
+        """Return which manager holds each lease in the storage engine. While `fail_next` is
+        positive, decrement it and raise NoQuorum instead.
+        """
         self.calls += 1
         if self.fail_next:
             self.fail_next -= 1
@@ -109,8 +113,9 @@ async def test_elected_manager_assigns_services_to_nodes_and_gives_up_leadership
 async def test_leadership_of_background_jobs_is_acquired_again_after_a_failure(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
-    """Only the elected manager assigns services to nodes. If it stayed elected after a failure, no
-    manager would assign them.
+    """One elected manager runs the background jobs, such as assigning services to nodes. If a
+    storage error stops these jobs, it must give up that role and stand for election again.
+    Otherwise new services would never be assigned to a node.
     """
     engine = EngineWithoutHolders(stores.engine)
     engine.fail_next = 1
@@ -242,7 +247,9 @@ async def does_probe_write(probe: Writability) -> bool:
 
 @pytest.fixture
 def high_slow_write_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Raise the threshold for slow writes, so that a stall of the machine does not reach it."""
+    """Raise the duration above which a store write is reported as slow, so that a busy test machine
+    causes no such report.
+    """
     monkeypatch.setattr(writability, "SLOW_WRITE_S", TIMEOUT_S)
 
 

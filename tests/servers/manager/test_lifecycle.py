@@ -111,8 +111,8 @@ async def test_refused_init_leaves_data_directory_empty(
 
 
 async def test_init_that_failed_half_way_can_be_repeated(config: Config) -> None:
-    """The first `init` creates the store but cannot save its key, because another process has
-    written the key's file (the seal file) meanwhile.
+    """The test makes `init` fail after it has created the store, by occupying the path of the root
+    key file. The leftover store must not block a second `init`.
     """
     async with run_manager(config) as manager:
         founding_ = asyncio.create_task(manager.init(build_init_request(manager.new_unlock_key())))
@@ -165,9 +165,9 @@ async def _join(manager: Lifecycle) -> None:
 async def test_leftover_marker_file_does_not_make_init_delete_an_existing_cluster(
     config: Config,
 ):
-    """`init` treats data as its own unfinished work, and deletes it, if its in-progress marker
-    exists and the root key file does not. A leftover marker must not cause that when a working
-    cluster loses its key file.
+    """`init` keeps a marker file while it runs. If a later `init` finds that marker but no root key
+    file, it deletes the data as unfinished. A stale marker in a working cluster must therefore be
+    removed, or losing the key file could lead `init` to delete real data.
     """
     unlock_key = await init_and_stop(config)
     (config.data_dir / FOUNDING_MARK).touch()
@@ -321,8 +321,13 @@ async def test_manager_keeps_its_ports_bound_while_uninitialised_paused_or_locke
         assert is_in_state(manager, State.SERVING)
 
 
-async def test_etcd_peer_port_in_use_fails_init_and_join_before_any_write(config: Config) -> None:
-    """etcd's peer port collides if a second cluster on a machine changes only its API ports."""
+async def test_init_and_join_fail_without_writing_data_if_the_etcd_peer_port_is_in_use(
+    config: Config,
+):
+    """Someone who starts a second cluster on one machine may change the API ports but forget etcd's
+    port. The error must name that port and leave the data directory empty, so that they can try
+    again.
+    """
     message = f"{config.peer_listen} cannot be used"
     with socket.create_server((config.peer_listen.host, config.peer_listen.port)):
         async with run_manager(config) as manager:

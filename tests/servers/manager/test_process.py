@@ -70,7 +70,9 @@ print('CANARY' in open(f'/proc/{sys.argv[1]}/environ').read())
 def test_process_hardening_applies_every_protection_that_the_system_permits(
     mode: str, is_locked: bool
 ):
-    """Hardening disables core dumps and locks memory, and logs a measure that is not permitted."""
+    """To keep secrets off the disk, a manager disables core dumps and locks its memory. If the
+    system forbids locking memory, the manager must log that and still disable core dumps.
+    """
     done = subprocess.run(
         [sys.executable, "-c", HARDENING, mode], capture_output=True, text=True, check=True
     )
@@ -103,14 +105,19 @@ def test_process_of_same_uid_cannot_read_manager_environment() -> None:
 @pytest.mark.needs_root
 @pytest.mark.threat("T-29")
 def test_non_dumpable_flag_alone_prevents_core_dump(tmp_path: Path) -> None:
-    """Crashes a dumpable and a non-dumpable process, both without a limit on core file size."""
+    """A core dump would leak a manager's keys. The kernel's non-dumpable flag must prevent a dump
+    even if the size of core files is unlimited. As a control, the test also crashes a process
+    without that flag.
+    """
     assert not crash_process(tmp_path / "hardened", "")
     if not Path("/proc/sys/kernel/core_pattern").read_text().startswith("|"):
         assert crash_process(tmp_path / "control", "ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)")
 
 
 def crash_process(directory: Path, then: str) -> bool:
-    """Abort a hardened process after it ran `then`; return whether the kernel dumped it."""
+    """Start a process that applies the manager's hardening, runs the Python code `then`, and
+    aborts. Return whether it produced a core dump.
+    """
     directory.mkdir()
     script = CRASHING.format(then=then)
     child = subprocess.Popen([sys.executable, "-c", script], cwd=directory)

@@ -47,7 +47,9 @@ def create_manager_config(base: Path, name: str) -> Config:
 
 @dataclass
 class TwoManagers:
-    """The configurations and keys of two managers: the survivor and the lost manager."""
+    """The configurations and keys of a cluster of two managers, for tests of quorum recovery. The
+    tests treat the manager `lost` as failed, and recover the cluster on `survivor`.
+    """
 
     survivor: Config
     lost: Config
@@ -56,7 +58,9 @@ class TwoManagers:
     contents: SealFileContents | None = None
 
     async def start_lost(self, members: dict[str, str] | None = None) -> StartedEngine:
-        """Start the lost manager's etcd. Its first start needs the list of `members`."""
+        """Start the etcd member of the manager that the tests treat as failed. On its first start,
+        `members` must map the name of each etcd member to its peer address.
+        """
         assert self.contents is not None
         return await start_engine(
             self.lost, "etcd", self.contents, Clock(), Entropy(),
@@ -65,8 +69,8 @@ class TwoManagers:
 
 
 def _build_records(lost: Config) -> tuple[Record, ...]:
-    """Return store records for the manager that will be lost, for join tokens, and for access
-    rights.
+    """Return sample store records that a quorum recovery must remove or disable. They describe the
+    failed manager `lost`, two join tokens, and several kinds of access rights.
     """
     return (
         build_sign_on_record(),
@@ -93,7 +97,9 @@ def _build_records(lost: Config) -> tuple[Record, ...]:
 
 @pytest.fixture
 async def two(tmp_path: Path) -> TwoManagers:
-    """A stopped cluster of two etcd voters that stores one secret."""
+    """Create a cluster of two managers on etcd, store one secret in it, and return it with both
+    managers stopped.
+    """
     two = TwoManagers(create_manager_config(tmp_path, "m1"), create_manager_config(tmp_path, "m2"))
     async with run_manager(two.survivor) as manager:
         two.key = manager.new_unlock_key()

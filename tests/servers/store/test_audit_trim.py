@@ -74,7 +74,9 @@ async def read_audit(lab: StoreFixture, store: SealedStore) -> dict[tuple[str, i
 
 
 def read_exports(lab: StoreFixture, directory: Path) -> dict[tuple[str, int], AuditRecord]:
-    """Return every audit record in the export files, after verifying the files' order."""
+    """Return the audit records that were moved from the store to export files under `directory`.
+    Also verify that each file continues where the previous one ends.
+    """
     found = {}
     behind = None
     for path in sorted((directory / "audit").glob("*.links")):
@@ -86,7 +88,9 @@ def read_exports(lab: StoreFixture, directory: Path) -> dict[tuple[str, int], Au
 
 
 async def find_faults(lab: StoreFixture) -> set[str]:
-    """Run a manager's startup integrity check, and return the kinds of records that fail it."""
+    """Check the store's records against the audit log, as a starting manager does. Return the kinds
+    of the records that do not match the log.
+    """
     store = await lab.open("m9", "fresh")
     await check_against_chains(store)
     await store.close()
@@ -165,8 +169,10 @@ async def test_damaged_export_fails_verification(
 async def write_trimmed_history(
     lab: StoreFixture, store: SealedStore, directory: Path
 ) -> dict[str, bytes]:
-    """Update node records before and after trimming the audit log; return their original
-    ciphertexts, by name.
+    """Create node records, and change some before and one after the audit log is trimmed.
+
+    Return the original ciphertext of each changed record, by node name, so that a test can put an
+    outdated record back.
     """
     await create_nodes(store, "old", "gone", "kept", "later")
     states = {
@@ -274,7 +280,9 @@ class Stopped(Exception):  # noqa: N818  # simulates a crash
 
 
 class DyingEngine:
-    """Wraps a real engine, and crashes before or after the n-th transaction."""
+    """Wraps a real storage engine, and simulates a crash once `left` transactions have succeeded.
+    `after` says whether the next transaction is still committed before the crash.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -287,7 +295,10 @@ class DyingEngine:
     async def transact(
         self, request_id: bytes, compares: tuple[object, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Run the transaction, or raise `Stopped` once the countdown has reached zero."""
+        """Forward the first `self.left` transactions to the real storage engine, and then raise
+        `Stopped` to simulate a crash. If `self.after` is set, commit the transaction before
+        raising.
+        """
         transact: Callable[..., Awaitable[Outcome]] = self._engine.transact
         if self.left == 0:
             if self.after:
@@ -298,7 +309,9 @@ class DyingEngine:
 
 
 async def trim_and_crash(lab: StoreFixture, directory: Path, step: int, *, after: bool) -> bool:
-    """Trim the audit log, crashing at transaction number `step`; return whether it crashed."""
+    """Trim the audit log, and simulate a crash just before its transaction number `step`, or just
+    after it if `after` is set. Return True if it crashed, and False if the trim finished first.
+    """
     engine = DyingEngine(lab.engine)
     store = await lab.open("m1", f"dying-{step}-{after}", engine=engine)  # type: ignore[arg-type]  # a port by delegation
     engine.left, engine.after = step, after
@@ -339,7 +352,9 @@ async def test_crash_during_trim_loses_no_record_and_next_trim_succeeds(
 
 
 def read_all_exports(lab: StoreFixture, directory: Path) -> dict[tuple[str, int], AuditRecord]:
-    """Return the audit records of every complete export file, even from unfinished trims."""
+    """Return the audit records of all export files under `directory`. This includes files that were
+    fully written by a trim of the audit log that later crashed.
+    """
     return {
         (f"audit/{link.manager_id}/{link.boot}/{link.lane}", link.sequence): link
         for path in (directory / "audit").glob("*.links")
@@ -446,7 +461,9 @@ class InterruptedEngine:
         return getattr(self._engine, name)
 
     async def list_page(self, prefix: bytes, **options: object) -> Page:
-        """Call `before_page` once if it is set, then list the page on the real engine."""
+        """Return a page of keys from the real storage engine. If the test has set the callback
+        `before_page`, first run and clear it.
+        """
         if self.before_page is not None:
             before, self.before_page = self.before_page, None
             await before()
@@ -510,7 +527,9 @@ async def test_trim_never_rescans_deleted_audit_records(
 
 
 class PassingEngine:
-    """Wraps a real engine, and counts the deleted keys that listings pass over."""
+    """Wraps a real storage engine, and counts how many already deleted keys lie in the ranges that
+    are listed. Scanning such keys is wasted work.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -526,6 +545,8 @@ class PassingEngine:
         return await self._engine.transact(request_id, compares, operations)
 
     async def list_page(self, prefix: bytes, *, after: bytes | None = None, **options) -> Page:
-        """Count the deleted keys in the requested range, and list the page."""
+        """Return a page of keys from the real storage engine, and add the number of already deleted
+        keys in the requested range to `self.passed`.
+        """
         self.passed += sum(key.startswith(prefix) and key > (after or b"") for key in self.deleted)
         return await self._engine.list_page(prefix, after=after, **options)

@@ -79,8 +79,8 @@ class CountingEngine:
     ) -> Outcome:
         """Count the transaction, and forward it to the real storage engine.
 
-        The one-byte write that a read barrier may make is not counted, as it occurs only on slow
-        machines.
+        On a slow machine, the store may write one dummy byte while it waits for an up-to-date read.
+        That write is not counted, so that the counts do not depend on the machine.
         """
         if not compares and [_count_bytes(write) - len(write.key) for write in operations] == [1]:
             return await self._engine.transact(request_id, compares, operations)

@@ -59,7 +59,11 @@ async def create_secrets(lab: DispatchLab, first: int, last: int) -> None:
 async def count_rotation(
     lab: DispatchLab, engine: CountingEngine, node_id: NodeId
 ) -> tuple[Counts, list[wire.FromManager]]:
-    """Rotate the secret `db` until the node acknowledges; return the counts and sent messages."""
+    """Rotate the secret `db`, and let one node acknowledge the new version.
+
+    Return the counts of storage requests and function calls that this took, and the messages that
+    the manager sent to the node.
+    """
     async with open_session(lab, node_id) as talk:
         connection = talk.link
         await talk.acknowledge(await connection.next(wire.Snapshot))
@@ -76,7 +80,11 @@ async def count_rotation(
 
 @asynccontextmanager
 async def open_session(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[ConnectedAgent]:
-    """Open a session for a node, without the usual test checks, which would inflate the counts."""
+    """Connect a fake agent to the manager as the node `node_id`, and yield the connection.
+
+    Unlike in other tests, the manager's messages are not verified, because verifying them would add
+    to the function calls being counted.
+    """
 
     async def nothing(_: wire.FromManager) -> None: ...
 
@@ -95,7 +103,9 @@ async def open_session(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Conne
 
 
 async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count: int) -> Counts:
-    """Rotate a secret on `count` nodes that all acknowledge at once, and return the counts."""
+    """Rotate a secret that `count` nodes use, and let them all acknowledge the new version at once.
+    Return the counts of storage requests and function calls that this took.
+    """
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     await lab.create_secret("db", VALUE)
     await lab.create_service("red", "db", is_global=True)
@@ -186,7 +196,9 @@ async def test_rotation_needs_at_most_three_transactions_and_two_messages(
 async def test_rotation_to_100_nodes_batches_transactions_and_records(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    """Each further node adds only one decryption, its audit entry and a few bytes of state."""
+    """A separate transaction for each node would make rotations slow in a large cluster. Each
+    additional node may cost only one decryption, one audit entry and a few stored bytes.
+    """
     count = 100
     counts = await count_rotation_to_many(lab, engine, count)
     assert counts.transactions <= 7, "the version, two of receipts, two of acks, the rollout"
@@ -283,8 +295,9 @@ async def test_agent_sessions_opened_concurrently_share_transactions(
 async def test_coroutine_counts_as_one_call_regardless_of_thread_timing(
     lab: DispatchLab, engine: CountingEngine, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Thread timing changes how often a store write is suspended, as its change event may arrive
-    before or after its result. Counting each resumption would make call counts vary.
+    """Python's profiler reports a call whenever a coroutine resumes, and how often a coroutine is
+    suspended depends on thread timing. If every resumption were counted, the tests that limit call
+    counts would fail at random.
     """
     transact, watch = stores.engine.transact, lab.store.view.wait_for
 

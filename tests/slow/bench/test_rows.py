@@ -45,7 +45,9 @@ def test_table_marks_missed_target_and_omits_empty_columns() -> None:
 
 
 class CountingSide:
-    """A fake system whose every measurement is the number of secrets that it has created."""
+    """A fake system to run benchmarks against. Instead of a real measurement, each benchmark
+    returns the number of secrets created so far.
+    """
 
     name = "counting"
     notes: Mapping[Work, str] = {}
@@ -65,7 +67,9 @@ def test_listing_benchmark_runs_before_other_benchmarks_add_secrets() -> None:
 
 
 class FailoverSide(CountingSide):
-    """A fake system that supports only the failover benchmark, with a fixed duration."""
+    """A fake system to run benchmarks against. It reports a fixed duration for the failover
+    benchmark, and no result for the others.
+    """
 
     def __init__(self, name: str, seconds: float) -> None:
         self.name, self._seconds = name, seconds

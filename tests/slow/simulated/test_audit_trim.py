@@ -15,7 +15,9 @@ def _has_dropped_epoch(cluster: RunningCluster) -> bool:
 
 
 def _check_archives(cluster: RunningCluster) -> None:
-    """Export every manager's audit archives, and check that an entry mentions the test's secret."""
+    """Read the archived audit logs of all managers, and assert that they include an entry about the
+    secret named `credential`.
+    """
     found = []
     for manager in cluster.managers:
         for name in _list_archives(manager):

@@ -17,9 +17,9 @@ MINUTE, HOUR = 60, 3_600
 
 
 class Site:
-    """A cluster whose node runs the service `web`.
+    """A simulated cluster for testing a service's TLS certificate while clocks are wrong.
 
-    `ahead_s` says by how many seconds each manager's or node's clock is ahead.
+    `ahead_s` maps the name of a manager or node to the seconds by which its clock is ahead.
     """
 
     def __init__(self, cluster):
@@ -36,7 +36,9 @@ class Site:
         return self.agent.read("web", "tls.crt")
 
     def is_valid(self, later_s=0):
-        """Return whether OpenSSL accepts the certificate at the true time plus `later_s`."""
+        """Return whether OpenSSL would accept the certificate of the service `web` in `later_s`
+        seconds, judged by a correct clock.
+        """
         verify = ("openssl", "verify", "-attime", str(int(self.true_s() + later_s)))
         files = ("-CAfile", "ca.crt", "tls.crt")
         return not subprocess.call((*verify, *files), cwd=self.agent.mount("web"))
@@ -67,7 +69,9 @@ def new_site(managers=1, **settings):
 
 @pytest.fixture(params=["refuses", pytest.param("issues", marks=pytest.mark.long)])
 def _either_release(request, monkeypatch):
-    """Run with today's manager, and with one that ignores the node's time, as 0.6.0 did."""
+    """Run a test twice: with the current manager, and with one that behaves like release 0.6.0.
+    That release issued a certificate even if the node's clock was too far off to use it.
+    """
     if request.param == "issues":
         monkeypatch.setattr(ServiceCertificates, "would_fit", lambda *_: True)
 
@@ -143,8 +147,9 @@ def test_wrong_node_clock_causes_no_extra_or_missed_certificate_renewals(manager
 
 @pytest.mark.long
 def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
-    """To an agent whose clock was set back, its old certificate looks fresh and a new one looks not
-    yet valid. Neither must prevent renewal.
+    """To an agent whose clock was set back, its old certificate looks recent, and a new one looks
+    not yet valid. If it kept the old certificate for either reason, that certificate would expire
+    while the service uses it.
     """
     with new_site(service_ttl_s=10 * MINUTE) as site:
         site.create_service()
@@ -159,8 +164,9 @@ def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
 
 
 def test_node_with_wrong_clock_stays_below_the_certificate_request_limit():
-    """Managers of older releases limit certificate requests. A node that asked too often because of
-    its wrong clock would be refused its regular renewals too.
+    """A node whose clock is far ahead sees each new certificate as too old, and asks for another.
+    Managers of older releases grant these requests and count them towards a rate limit. If the node
+    reached that limit, its regular renewals would be refused too.
     """
     issues = mock.patch.object(ServiceCertificates, "would_fit", return_value=True)
     with new_site() as site, issues as would_fit:

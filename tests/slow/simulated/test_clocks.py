@@ -30,7 +30,9 @@ class ShiftedClock(LoopClock):
 
 
 class ThreeManagers:
-    """Three managers, and a service with the secret `key` and its previous version."""
+    """A simulated cluster of three managers whose clocks a test can shift. Its service `web`
+    receives both the current and the previous version of a secret named `key`.
+    """
 
     def __init__(self, cluster):
         self.cluster, self.members = cluster, cluster.members
@@ -177,8 +179,9 @@ def test_time_of_managers_on_older_releases_is_read_from_their_http_date_header(
     "T-214", without="cluster/manager/timekeeping/time_requests.py::require_identity"
 )
 def test_manager_cannot_vote_twice_on_the_cluster_time(three, monkeypatch):
-    """A manager with a wrong clock must not form a majority by also responding at another manager's
-    address.
+    """Managers correct their time by the majority of their clocks. If one of three managers could
+    also respond at another's address, its wrong clock would count twice and become the cluster's
+    time.
     """
     ports = {three.managers["m3"].join_port: three.managers["m2"].join_port}
     connect = asyncio.open_connection

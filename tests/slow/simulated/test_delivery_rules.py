@@ -126,7 +126,13 @@ class ScriptedNode:
         return connect(f"wss://{self.address}/v1/session", ssl=self.tls, proxy=None, max_queue=None)
 
     async def use_session(self, socket, service_id):
-        """Return what the session delivers, and the result of a request for a certificate."""
+        """Act as an agent on `socket`: receive the node's secrets, then request a service
+        certificate.
+
+        Return two strings. The first says what was delivered, such as "value" or "nothing". The
+        second is "issued" or the certificate request's error code. If the manager refuses the
+        session, both are that error's code.
+        """
         hello = wire.Hello((wire.FORMAT,), "1.0", "boot", "given", "secure", (), None, self.keys)
         with contextlib.suppress(ConnectionClosed):  # the refusal is still to be read
             hello = replace(hello, capabilities=self.capabilities, renders=True)
@@ -170,10 +176,11 @@ class ScriptedNode:
 
 
 class Conditions:
-    """Each method sets up one situation from `TABLE` that affects what a node may receive.
+    """Puts a cluster into states that affect which secrets a node may receive, such as the node
+    being evicted. There is one method for each state in `TABLE`.
 
-    The simulated cluster cannot restore a backup, so some methods write the resulting records
-    directly.
+    The simulated cluster cannot restore a backup, so states that follow a restore are written
+    directly to the store.
     """
 
     def __init__(self, cluster, node):
@@ -203,7 +210,9 @@ class Conditions:
         await self.send(signing.update_signing_policy("secret", "db", body=change))
 
     async def lost(self):
-        """Make the node report a signing policy that the restored store lacks."""
+        """Simulate a restore that lost a policy requiring signed images: the node still reports the
+        policy, but the store has no record of it.
+        """
         await self._rewrite(self.store.view.cluster[CLUSTER_ID], created_at=0.0)
         self.node.policies = (wire.HeldPolicy("web", ("release",), "earlier"),)
 
@@ -229,7 +238,9 @@ class Conditions:
 
 @contextlib.contextmanager
 def stall_placement(store):
-    """Stop task placement by assigning the background jobs to a nonexistent manager."""
+    """Prevent the cluster from assigning services to nodes during the `with` block. To do so,
+    record a nonexistent manager as the one that runs the background jobs.
+    """
     key = DUTY.encode()
     store.duties[key] = Entry(key, b"stalled", 0, 0)
     yield
@@ -245,7 +256,7 @@ async def create_service(cluster, name, form, *constraints):
 
 
 async def list_tasks_on_node(cluster, service):
-    """Return the running and the ended tasks of a service on `n1`."""
+    """Return two lists: the current and the ended tasks of `service` on the node `n1`."""
     listed = await cluster.send(services.list_tasks(service))
     return [
         [task for task in listed[which] if task["node"] == "n1"] for which in ("tasks", "ended")

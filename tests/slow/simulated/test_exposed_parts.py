@@ -22,8 +22,10 @@ def cluster():
 
 @pytest.fixture
 def admin(cluster):
-    """Import a connection URL as secrets, evict a node that received them, and rotate the URL's
-    password. Return the admin's shell.
+    """Return an admin's shell for a cluster in which a database URL has leaked.
+
+    The URL's password and its other parts are stored as separate secrets. A node that received them
+    has been evicted as compromised, and only the password has been replaced since.
     """
     admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
     (admin.home / ".env").write_text("PASSWORD=first\nURL=redis://shop:${PASSWORD}@db:6390\n")
@@ -38,7 +40,9 @@ def admin(cluster):
 
 
 def list_fixes(admin):
-    """Return the commands that `status` suggests for the exposed secrets."""
+    """Return the commands that `strongroom status` suggests for dealing with the secrets that an
+    evicted node knew.
+    """
     exposed = admin.shell.json("status").get("exposed")
     (group,) = exposed["groups"] if exposed else [{"fixes": []}]
     return [fix["command"].removeprefix("strongroom ") for fix in group["fixes"]]

@@ -12,7 +12,11 @@ from tests.harness.simulation.processes import InProcessCommandLine, simulated_c
 
 @pytest.fixture
 def cluster() -> Iterator[RunningCluster]:
-    """Yield a cluster with the service `wide` on both nodes and `narrow` only on the first."""
+    """Yield a simulated cluster with two nodes and three secrets.
+
+    The service `wide` uses the secret `credential` on both nodes. The service `narrow` uses the
+    secret `key` on node n1 only. No service uses the third secret.
+    """
     with simulated_cluster(agents=2) as running:
         for name in ("credential", "key", "unused"):
             running.create_secret(name, name.encode())

@@ -29,7 +29,9 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 
 async def _read_until_closed(address: str, credential: Credential) -> list[wire.FromManager]:
-    """Open a session, and read until the manager ends it."""
+    """Connect to the manager at `address` as an agent, and return all messages received until the
+    manager closes the connection.
+    """
     received, url = [], f"wss://{address}/v1/session"
     async with connect(url, ssl=credential.context(), proxy=None) as session:
         await session.send(wire.encode(build_hello()))
@@ -40,8 +42,9 @@ async def _read_until_closed(address: str, credential: Credential) -> list[wire.
 
 
 def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: SimulatedCluster) -> None:
-    """Also checks that a session opened with the old certificate stays open until that certificate
-    expires.
+    """An agent switches to a new connection when it renews its certificate. The test keeps rotating
+    a secret meanwhile, and every version must reach the node. It also checks that another
+    connection made with the old certificate stays open until that certificate expires.
     """
     (agent,) = cluster.agents
     first = Credential.load_from_node(agent.data_dir)

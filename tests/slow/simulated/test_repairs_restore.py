@@ -22,7 +22,9 @@ ROTATE = "secret rotate db --generate"
 
 
 def restore(site, *lost_commands):
-    """Create a backup, run `lost_commands`, erase the manager's data, and restore the backup."""
+    """Back up the cluster, erase the manager's data, and restore the backup. `lost_commands` are
+    run just after the backup is made, so the restore loses their effects.
+    """
     cluster, manager, backup = site.cluster, site.cluster.managers[0], site.admin.home / "saved"
     for line in (f"backup create {backup}", *lost_commands):
         site.admin.run_ok(line)
@@ -41,7 +43,9 @@ def restore(site, *lost_commands):
 
 
 def revert_rotation(site):
-    """Rotate a secret, stop the node, and revert the manager to a snapshot from before the
+    """Leave a stopped node with a secret version that its manager does not know.
+
+    To do so, rotate the secret, stop the node, and revert the manager to a snapshot from before the
     rotation.
     """
     snapshot = Snapshot(site.cluster)
@@ -58,7 +62,9 @@ def admit_node(site):
 
 
 def follow_listed_advice(advice):
-    """Run the command that `status` suggests, and then the first command in its output."""
+    """Follow two steps of repair advice. `strongroom status` suggests a command that shows details,
+    whose output suggests a repair command. Run both.
+    """
     advice.type(re.search("`(strongroom [^`]*)`", advice.look())[1])
 
 

@@ -16,8 +16,8 @@ __all__ = ["site"]  # a fixture
 
 
 def assert_replaced(site):
-    """Assert that the node has a new password, and that the fake external system accepts only that
-    one.
+    """Assert that the password in the secret `db` was rotated: the node has a new password, and the
+    fake external system that checks it accepts no other.
     """
     site.wait(10)
     assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}

@@ -21,7 +21,9 @@ __all__ = ["admin", "cluster"]  # fixtures
 
 
 class Application:
-    """A fake application whose health check passes only if its password file is in `accepted`."""
+    """A fake application with an HTTP health check. The check passes only while the password in the
+    application's secret file is in the set `accepted`.
+    """
 
     def __init__(self, node):
         self.node, self.accepted, self.url = node, {b"one"}, ""

@@ -27,7 +27,9 @@ CONVERGE_S = 10
 
 
 class Web:
-    """Controls a service with one replica, which starts on the node `home` and moves to `other`."""
+    """Controls the service `web`, which has one replica, in tests of node failure. `home` is the
+    node on which the replica starts, and `other` is the node that takes over when `home` goes down.
+    """
 
     def __init__(self, cluster):
         self.cluster, self.send = cluster, cluster.send

@@ -52,8 +52,11 @@ def pass_time(site, seconds):
 
 
 def lose_changes(site):
-    """Revert the store to a snapshot while node n1 is offline with newer files. Then write until
-    the store's revision exceeds the last one that n1 saw.
+    """Make the store lose changes that node n1 has already received, by reverting it to a snapshot
+    while n1 is offline. Return the snapshot.
+
+    Further writes then raise the store's revision above the last one that n1 saw, so the revision
+    alone does not reveal the loss.
     """
     snapshot = Snapshot(site.cluster)
     site.change()
@@ -68,7 +71,9 @@ def read_incarnation(site):
 
 
 def renew_certificate(site, agent):
-    """Renew the certificate of an agent that is stopped."""
+    """Renew the node certificate in the data directory of a stopped agent, without starting the
+    agent.
+    """
     pass_time(site, 2)
     data = DataDirectory(agent.data_dir)
     renew_expired(data.fetch_identity(), data)
@@ -80,7 +85,9 @@ def apply_trust_token(site, agent):
 
 
 def claim_false_revision(site, agent):
-    """Let a node claim a revision that never existed."""
+    """Restart `agent` so that it claims to have seen a store revision far beyond the real one. Wait
+    until the manager blocks the node pending an admin's approval.
+    """
     agent.stop()
     data = DataDirectory(agent.data_dir)
     highest = data.load_highest()

@@ -107,7 +107,9 @@ class Shell(InProcessCommandLine):
 
 @pytest.fixture(scope="module")
 def shell() -> Iterator[Shell]:
-    """Yield an admin's shell for a cluster with 40 imported secrets and the evicted node n1."""
+    """Yield an admin's shell for a simulated cluster that gives commands plenty to print. It has 40
+    imported secrets, a paused rollout and an evicted node.
+    """
     with simulated_cluster(agents=1) as cluster:
         shell = open_admin_shell(cluster, Shell)
         shell.env = {key: shell.env[key] for key in ("HOME", "XDG_CONFIG_HOME")}

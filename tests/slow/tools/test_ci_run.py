@@ -22,7 +22,11 @@ def run(tmp_path):
     (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/build\n")
 
     def run(command, recipes):
-        """Run a command; return its exit code, its last line, and the started make targets."""
+        """Run `command` with a fake Makefile, in which `recipes` maps targets to shell commands and
+        all other targets succeed.
+
+        Return the exit code, the last line of output, and the make targets that were started.
+        """
         (tmp_path / "begun").write_text("")
         rules = {"%": "true", **recipes}
         (tmp_path / "Makefile").write_text(

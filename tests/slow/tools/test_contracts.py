@@ -47,9 +47,10 @@ VIOLATIONS = [
 
 @pytest.fixture(scope="module")
 def reports(tmp_path_factory):
-    """Lint a copy of the source with all violations; return each broken contract's report.
+    """Add the forbidden imports in `VIOLATIONS` to a copy of the source, and run import-linter on
+    it. Return the linter's report for each broken import rule, by the rule's name.
 
-    The added imports are under `TYPE_CHECKING`, which the contracts must not exempt.
+    The imports are added under `if TYPE_CHECKING`, to check that the rules apply there too.
     """
     place = tmp_path_factory.mktemp("contracts")
     plant_tree((), place)

@@ -31,7 +31,9 @@ OTHERS = {
 
 
 def run_pytest(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
-    """Run the sample tests with the project's conftest; return pytest's exit code and output."""
+    """Write sample test files into `directory`, and run pytest on them with this repository's
+    conftest.py. Return pytest's exit code and output.
+    """
     for name, source in {**SKIPS, **OTHERS}.items():
         (directory / f"test_{name}.py").write_text(source)
     ours = {"CI", "SEED", "PYTEST_ADDOPTS"}
@@ -117,7 +119,10 @@ def test_failed_test_prints_its_random_seed(in_ci: tuple[int, str]) -> None:
 
 
 def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp_path: Path):
-    """Runs pytest with the options of `.ci/run` on sample tests that fail only the first time."""
+    """Tests with real processes can fail through bad timing, but retrying a deterministic test
+    would hide a bug. This test runs pytest with CI's options on sample tests that fail only on
+    their first attempt.
+    """
     (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
     repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")
     expected = dict.fromkeys(repeatable, "FAILED") | {"processes": "PASSED"}
@@ -139,12 +144,18 @@ def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp
 
 
 def test_every_module_in_the_preload_list_exists() -> None:
-    """Preloading silently skips a missing module, which would slow down every program start."""
+    """To start programs quickly, tests fork a process that has already imported a list of modules.
+    An outdated name in that list is silently skipped, so the tests would become slower without any
+    error.
+    """
     assert [name for name in MODULES if find_spec(name) is None] == []
 
 
 def test_concurrent_runs_get_different_ports() -> None:
-    """Without coordination, three runs that each pick 460 ports would share dozens of them."""
+    """Test runs on one machine must not pick the same free port, or their servers would collide.
+    Here three processes pick 460 ports each, enough for dozens of collisions if they did not
+    coordinate.
+    """
     program = (
         "import runpy, sys; ports = runpy.run_path(sys.argv[1]); "
         "labs = [ports['lab_ports']() for _ in range(10)]; "

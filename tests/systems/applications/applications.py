@@ -34,8 +34,10 @@ exec env -C "$@"
 
 
 def unpack_packages(root):
-    """Unpack the applications' Debian packages into `root`, without hiding the host's user accounts
-    and libraries.
+    """Unpack the Debian packages of the tested applications into the directory `root`.
+
+    /etc/passwd, /etc/group and /etc/ld.so.cache are left out, so that the applications still see
+    the host's user accounts and libraries.
     """
     hidden = [f"--exclude=./etc/{name}" for name in ("passwd", "group", "ld.so.cache")]
     subprocess.run(
@@ -132,7 +134,11 @@ class Application:
 
 
 class WordPress(Application):
-    """WordPress under Apache with mod_php, whose processes each cache resolved file paths."""
+    """WordPress, running under Apache with mod_php.
+
+    Each PHP process caches the targets of symbolic links, so it may briefly look for a rotated
+    password file at its old location.
+    """
 
     command = ("apache2", "-DFOREGROUND", "-f", "/etc/apache2/wordpress.conf")
 

@@ -35,7 +35,9 @@ def require_programs():
 
 
 def save_files(machine, hosts):
-    """Write `hosts` to the machine's /etc/hosts, and the manual's configuration files to /srv."""
+    """Prepare `machine` for the manual's mutual TLS examples. Replace its /etc/hosts with the text
+    `hosts`, and write the examples' configuration files to /srv.
+    """
     machine.ok("cat > /run/hosts && mount --bind /run/hosts /etc/hosts", f"{hosts}\n".encode())
     machine.ok("mount -t tmpfs -o mode=755 tmpfs /srv")
     blocks = re.findall(
@@ -54,7 +56,9 @@ def install_java_application(machine):
 
 
 def type_recipes(machine):
-    """Run the manual's commands, check their documented output, and return the started servers."""
+    """Run the commands of the manual's mutual TLS examples on `machine`, and check that they print
+    what the manual shows. Return the server processes that they start.
+    """
     text = re.sub(r"\\\n\s*", "", read_section(PAGES, RECIPES))
     servers = []
     for command in read_page_commands(RECIPES):
@@ -85,15 +89,18 @@ def _start_server(machine, command):
 
 
 def get_request(recipe):
-    """Return the manual's client command for a mutual TLS example, run as the service `red`."""
+    """Return the client command from the manual's mutual TLS example named `recipe`, such as
+    "nginx". The command uses the certificate of the service `red`.
+    """
     commands = read_page_commands("certificates#" + recipe)
     (request,) = [command for command in commands if "--service red --job" in command]
     return request
 
 
 class Client:
-    """Repeats the request of a mutual TLS example with a service's certificate, on a new connection
-    each time.
+    """A background process that keeps sending requests to a server from the manual's mutual TLS
+    examples. Each request opens a new connection, and presents the certificate of the given
+    service.
     """
 
     def __init__(self, machine, recipe, service):
@@ -109,13 +116,17 @@ class Client:
         self._process = machine.start(command)
 
     def read_results(self):
-        """Return "admitted", "refused" or the error, for each request so far."""
+        """Return the outcome of each request that this client has sent: "admitted" if the server
+        accepted it, "refused" if the server denied access, or else the error text.
+        """
         assert self._process.running, self._process.text()
         *lines, _unfinished = self._process.text().split("\n")
         return [self._classify(line) for line in lines]
 
     def take_results(self):
-        """Count the outcomes of the requests made since this method was last called."""
+        """Return how many of this client's requests had each outcome ("admitted", "refused" or an
+        error text) since this method was last called.
+        """
         results = self.read_results()[self._judged :]
         self._judged += len(results)
         return Counter(results)

@@ -33,7 +33,9 @@ EXPECTED = {"red": "admitted", "blue": "refused"}
 
 
 class Story:
-    """Three managers, a node with the servers, and a node with the clients."""
+    """A cluster of three managers and two nodes that runs the manual's mutual TLS examples. One
+    node runs servers such as nginx, and the other runs clients that keep sending them requests.
+    """
 
     def __init__(self, site):
         self.managers = [site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
@@ -59,8 +61,11 @@ class Story:
         ]
 
     def find_unexpected_results(self, step):
-        """Wait for two more requests per client; return each client's errors and wrongly accepted
-        or refused requests since the last call.
+        """Wait until each TLS client has sent two more requests, and return the unexpected outcomes
+        since the last call, by client name.
+
+        An outcome is unexpected if it is an error, if an authorised client was refused, or if an
+        unauthorised client was accepted. `step` labels the printed progress.
         """
         enough = {client: len(client.read_results()) + 2 for client in self.clients}
         wait_until(
@@ -97,7 +102,7 @@ class Story:
         return {row["id"] for row in rows if row["role"] == role}
 
     def kill_manager(self):
-        """Kill the manager to which the servers' agent is connected."""
+        """Kill the manager that currently serves the node on which the TLS servers run."""
         peers = self.server_node.ok("ss -Htn state established")
         machine = next(machine for machine in self.managers if f"{machine.address}:7443" in peers)
         (manager,) = machine.started.values()
@@ -165,7 +170,10 @@ def check_serial_leads_to_node(story):
 
 
 def check_blue_is_admitted_without_name_checks(story):
-    """Prove that the test would notice a server that accepts any valid client certificate."""
+    """Turn off the servers' checks of client names, and assert that the unauthorised service `blue`
+    is then accepted. This proves that the test would notice a server that accepts any valid
+    certificate.
+    """
     node = story.server_node
     node.ok("sed -i /_s_dn/d /srv/nginx.conf /srv/haproxy.cfg")
     node.ok("sed -i 's/cert$/trust clientcert=verify-ca/' /srv/db/pg_hba.conf")
@@ -179,7 +187,10 @@ def check_blue_is_admitted_without_name_checks(story):
 
 
 def check_red_fails_without_reloads(story):
-    """Prove that the test would notice a server that does not reload its certificates."""
+    """Stop the servers from reloading their certificates, rotate the CA, and assert that requests
+    of the authorised service `red` then fail. This proves that the test would notice a missing
+    reload.
+    """
     for service in ("red", "db"):
         story.admin.ok(f"strongroom service update {service} --on-change-rm")
     story.admin.ok("strongroom ca rotate workload --detach")

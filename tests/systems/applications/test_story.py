@@ -25,7 +25,9 @@ TIMEOUT_S = 600
 
 
 class Story(LoginTrial):
-    """Rotates the database passwords of real applications while sending them requests."""
+    """A test scenario that rotates the database passwords of real applications, such as WordPress,
+    while sending them requests.
+    """
 
     def set_up(self, root):
         self.agent = self.cluster.add_agent()
@@ -104,13 +106,20 @@ class Story(LoginTrial):
         self.check_requests("a new agent")
 
     def end_sessions(self):
-        """Make each application log in again: an open session would hide an outdated password."""
+        """Close every application's database connections, so that it must log in again. An open
+        connection would keep working even if the application had an outdated password.
+        """
         for application, visitor in self.visitors.items():
             with visitor.between_requests:
                 self.run_sql(f"KILL USER {application.account.name}")
 
     def check_requests(self, step, *, restarts=False):
-        """Wait for more requests, and assert that none failed unexpectedly since the last call."""
+        """Wait until each application has received more requests, and assert that all requests
+        since the last call succeeded.
+
+        With `restarts`, an application that restarts to load a new password may be unreachable for
+        one period. `step` labels the output.
+        """
         for application, results in self.take_results().items():
             runs = [result for result, _ in groupby(results)]
             failed = len(results) - results.count(OK)

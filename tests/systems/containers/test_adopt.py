@@ -114,7 +114,9 @@ class Shop:
         return {path.name: path.read_text() for path in self.directory.iterdir()}
 
     def follow(self, steps):
-        """Run the commands quoted in `steps`, and return the JSON output of the last command."""
+        """Follow instructions that Strongroom printed: each item of `steps` contains a command in
+        backticks. Run these commands in order, and return the JSON output of the last one.
+        """
         script = " >&2\n".join(step.split("`")[1] for step in steps)
         script = script.replace("KEY_FILE", str(self.machine.unlock_key))
         return self.ok(script.replace("BACKUP", f"../{self.directory.name}.last") + " --json")

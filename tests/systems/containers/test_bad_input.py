@@ -20,7 +20,9 @@ SERVICE = (
 
 @pytest.fixture
 def without_m3(lab: ContainerLab) -> Iterator[tuple[str, ...]]:
-    """Start a lab whose Compose file lacks manager m3; yield its docker-compose command."""
+    """Start a second Compose lab from which the third manager, m3, is missing. Yield the
+    `docker-compose` command prefix that controls this lab.
+    """
     context = Path(os.environ["STRONGROOM_LAB"])
     text = (context / "docker-compose.yml").read_text()
     lost = re.sub(r"\n  m3:\n(?:    .*\n)+", "\n", text).replace("[m1, m2, m3", "[m1, m2")
@@ -98,7 +100,9 @@ def test_secret_is_not_delivered_to_a_disk_backed_volume(lab: ContainerLab) -> N
 
 
 def test_second_manager_on_the_same_ports_fails_without_harming_the_first(lab: ContainerLab):
-    """The second manager joins m1's network namespace, so that their ports collide."""
+    """Containers normally have separate ports. To make the ports collide, the test starts the
+    second manager in the network namespace of the first.
+    """
     cluster = lab.status()["cluster_id"]
     network = ("--network", f"container:{lab.engine.container('m1')}")
     run = ("docker", "run", "--rm", *network, "--tmpfs", "/run/strongroom:uid=64010,mode=0700")
@@ -111,7 +115,9 @@ def test_second_manager_on_the_same_ports_fails_without_harming_the_first(lab: C
 
 @contextmanager
 def start_node_with_disk_volume(lab: ContainerLab) -> Iterator[Path]:
-    """Start the node plain1 with a disk-backed volume for a service; yield the volume's path."""
+    """Start an extra node, `plain1`, whose volume for secret files is wrongly on disk instead of in
+    memory. Yield the volume's path on the host.
+    """
     name = "strongroom-plain"
     mount = ("--mount", f"type=volume,source={name},target=/run/volumes/plain")
     own = ("docker", "run", "--rm", "--user", "0", *mount, "strongroom-app")

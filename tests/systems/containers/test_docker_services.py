@@ -14,7 +14,9 @@ RED = {"team": "red"}
 
 
 class Operator:
-    """Runs Docker commands as a new operator, using the files of `context export --docker`."""
+    """A newly enrolled operator who manages the cluster with the `docker` CLI. Calling the object
+    runs a Docker command with the credentials from `strongroom context export --docker`.
+    """
 
     def __init__(self, cluster, name, **rights):
         self.shell = CommandLine(cluster.base / name)
@@ -61,8 +63,9 @@ def fetch_spec(cluster, service):
 
 
 def test_deployer_can_update_scale_roll_back_and_remove_a_service(cluster, deployer):
-    """Without --detach, each `docker service` command returns only once the nodes have the secret
-    files.
+    """An operator with the deployer role makes all these changes with `docker service` commands.
+    Without `--detach`, an update must return only once the nodes have the new secret files, so the
+    test reads them without waiting.
     """
     cluster.create_service("web", 24_401, "old", labels=RED, constraints=["node.name==n1"])
     deployer("service update --secret-rm old --secret-add source=new,target=old web")

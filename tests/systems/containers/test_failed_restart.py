@@ -33,10 +33,11 @@ def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(mach
 
 
 def assert_views_agree_after_an_urgent_rotation(machine, name):
-    """Crash a container by rotating its secret with no grace period. Assert that the exit code,
-    `service ps`, `service ls` and `status` all report the crash.
+    """Crash the container `name` by rotating its secret to a bad value with `--overlap 0s`. Assert
+    that the exit code of `secret rotate` reports the failure, as do `service ps`, `service ls` and
+    `status`.
 
-    This repeats a simulated case of `harness.clusters.verdicts` in real Docker.
+    `harness.clusters.verdicts` checks the same on a simulated cluster; this check uses real Docker.
     """
     done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
     wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")

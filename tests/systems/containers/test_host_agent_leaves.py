@@ -30,7 +30,9 @@ def venv(tmp_path_factory):
 
 @pytest.fixture
 def host(venv):
-    """Yield a machine with a container `app` that has a secret, and an unrelated volume `data`."""
+    """Yield a Docker host with Strongroom installed, on which the container `app` has a secret
+    mounted. The host also has a volume named `data`, which does not belong to Strongroom.
+    """
     with boot_docker_machine(venv) as host:
         host.ok(f"docker run --rm -v data:/data {CONTAINER} touch /data/precious")
         host.ok(f"{SETUP} --unlock person --docker")
@@ -56,7 +58,9 @@ def type_commands(host, commands):
 
 
 def find_retries(host, *commands):
-    """Run commands on `host`, and return the volume plugin retries that Docker logs meanwhile."""
+    """Run `commands` on `host`, and return the "retrying in" lines that Docker logs meanwhile.
+    Docker logs such a line when it cannot reach a volume plugin.
+    """
     read_log = "sudo journalctl --sync && sudo journalctl -u docker -o cat"
     before = host.ok(read_log)
     type_commands(host, commands)

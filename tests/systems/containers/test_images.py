@@ -45,7 +45,10 @@ def run(*words: str, directory: str = ".") -> str:
 
 @pytest.mark.threat("T-127")
 def test_build_context_contains_the_source_but_no_key_files() -> None:
-    """Builds with both Docker and docker-compose 1.29, which has its own .dockerignore parser."""
+    """.dockerignore must exclude key files in the checkout, or they could end up in an image.
+    docker-compose 1.29 parses that file with its own code, so the test builds with both it and
+    Docker.
+    """
     checkout = Path(os.environ["STRONGROOM_LAB"])
     copy = checkout.with_name("with-keys")
     shutil.copytree(checkout, copy, symlinks=True, ignore=shutil.ignore_patterns("*.whl", "etcd"))
@@ -73,7 +76,9 @@ def test_build_context_contains_the_source_but_no_key_files() -> None:
 
 
 def find_compiled(image: str, modules: str) -> list[str]:
-    """Return the source files that Python compiles in an image to import these modules."""
+    """Import `modules` in a container of `image`. Return the source files that Python had to
+    compile because the image has no usable bytecode for them.
+    """
     imports = f"python3 -v -c 'import {modules}' 2>&1"
     shown = run("docker", "run", "--rm", "--read-only", image, "sh", "-c", imports)
     return re.findall(r"^# code object from (/.*\.py)$", shown, re.MULTILINE)
@@ -88,7 +93,10 @@ def test_commands_in_the_images_start_from_bytecode() -> None:
 
 
 def test_agent_finds_every_import_in_its_image_and_serves_metrics(lab: ContainerLab) -> None:
-    """Imports inside functions are checked too, because only some commands or flags run them."""
+    """If a module that is imported inside a function were missing from the agent's Docker image,
+    only certain commands or flags would fail. So the test tries those imports too, and also runs
+    the agent with `--metrics-listen`.
+    """
     in_image = ("docker", "run", "--rm", "strongroom-agent")
     assert run(*in_image, "python3", "-c", TRY_EVERYTHING) == "imported\n"
     token = lab.shell.look("strongroom", "token", "create", "--role", "worker").stdout.encode()

@@ -15,7 +15,9 @@ def start_container(lab: ContainerLab, name: str) -> None:
 
 
 def rotate(lab: ContainerLab, service: Service, label: str, *more: str) -> str:
-    """Change a secret; return the digest of its new value."""
+    """Rotate the secret of `service` to a newly generated value, and return that value's digest.
+    `label` is used to name the file that holds the value.
+    """
     new = f"{service.secret}.{label}"
     make_value(lab, new)
     lab.shell.run("strongroom", "secret", "rotate", service.secret, str(lab.value_file(new)), *more)
@@ -23,7 +25,7 @@ def rotate(lab: ContainerLab, service: Service, label: str, *more: str) -> str:
 
 
 def unlock_manager(lab: ContainerLab, manager: str) -> None:
-    """Unlock a manager with the operator's key file, the only remaining copy of the key."""
+    """Unlock the named manager, using the operator's copy of the unlock key."""
     lab.shell.run(*unlocking.unlock_words(lab, manager), "--key-file", str(lab.layout.unlock_key))
 
 

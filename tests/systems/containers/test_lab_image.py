@@ -227,9 +227,11 @@ def test_web_page_is_exposed_if_its_port_is_published_on_all_addresses(tmp_path:
 
 @pytest.fixture(scope="module")
 def room() -> Iterator[tuple[str, ...]]:
-    """Connect a second machine to the Docker host; yield the prefix that runs a command there.
+    """Simulate a student's laptop with a network namespace. Yield the command prefix that runs a
+    command in it.
 
-    Like a laptop in a classroom, it has no route to the networks of the engine's containers.
+    Like a laptop in a classroom, it can reach the Docker host, but not the networks of its
+    containers.
     """
     run("docker-compose", "build", "--quiet", "class")
     run(*split_command(BUILD))
@@ -257,7 +259,9 @@ def test_classroom_container_can_reach_other_machines_but_standalone_lab_contain
 
 @pytest.fixture
 def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
-    """Start the trainer's progress board; yield the command that students run to join."""
+    """Start the web page on which a trainer follows a class's progress. Yield the command with
+    which the student alice joins that class.
+    """
     start_board = f"{START_BOARD.replace(OTHER_MACHINE, THIS_MACHINE)} --file {tmp_path.name}.key"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (
@@ -275,7 +279,9 @@ def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
 
 
 def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
-    """Solve an exercise, and check that its web page and the trainer's board show the result."""
+    """Solve the lab exercise `name` in a student's terminal. Check that both the student's web page
+    and the trainer's progress page show it as solved.
+    """
     solved_before = fetch(find_other_address(), 8080, "/")["body"].count(">solved<")
     host, path = find_page(enter(student, f"strongroom lab task {name}", "task$ "))
     assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
@@ -377,7 +383,9 @@ def test_homework_works_in_the_students_container(tmp_path: Path) -> None:
 
 
 def type_in_second_terminal(place: Path, docker_exec: str, *lines: str) -> None:
-    """Enter a container, and type lines that must all succeed."""
+    """Open a shell in a running container with the command `docker_exec`. Type each of `lines` into
+    it, and assert that they all succeed.
+    """
     with closing(Terminal(User(place, place), *docker_exec.split(), env=ENVIRONMENT)) as terminal:
         terminal.read_until(":/lab", PROMPT_TIMEOUT_S)
         terminal.type("\n".join(["set -e", *lines, "echo $((6 * 7))x; exit\n"]))
@@ -419,5 +427,8 @@ def test_lab_image_does_not_set_the_web_pages_listen_address() -> None:
 
 @pytest.mark.parametrize("scenario", ["tour", "hostile-app"])
 def test_lab_scenario_passes_all_its_checks_in_the_image(scenario: str) -> None:
-    """A scenario exits with 0 only if no check failed or was skipped for a missing capability."""
+    """Each lab scenario checks its own results, and exits with an error if a check fails or is
+    skipped for lack of a capability. A successful run thus shows that the Docker image has all that
+    the scenario needs.
+    """
     assert "  OK  " in run(*RUN, "strongroom", "lab", "--auto", "--scenario", scenario)

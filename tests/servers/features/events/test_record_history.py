@@ -48,7 +48,9 @@ async def commit(store: SealedStore, action: str, *steps: Step) -> int:
 
 
 async def write_node_history(store: SealedStore) -> list[int]:
-    """Create, change and remove a node, and write other records; return the revisions."""
+    """Create, rename and remove a node record, and return the store revisions of these three
+    writes. An unrelated secret is written in between.
+    """
     revisions = [await commit(store, "create", Create(build_node_record("n1", name="old")))]
     stored = store.view.nodes.get("n1")
     assert stored is not None
@@ -122,7 +124,9 @@ async def test_request_for_history_that_was_compacted_is_refused(lab: StoreFixtu
 
 
 async def rotate_store_key(lab: StoreFixture, store: SealedStore) -> None:
-    """Rotate the store's key and destroy the old key, as the manager does in the background."""
+    """Re-encrypt the store with a new key and destroy the old key, as a manager does in the
+    background. Audit records that were encrypted with the old key are deleted.
+    """
     old = store.keyring.current
     await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
     async for _ in reseal(store):

@@ -63,7 +63,11 @@ def running(port: int, certificates: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def server(running: Path) -> Path:
-    """MariaDB with the accounts `web` and `strongroom`. The latter has only CREATE USER."""
+    """Reset the accounts of the running MariaDB server, and return its directory.
+
+    Tests rotate the password of the account `web`. The rotation hook logs in as `strongroom`, which
+    has only the CREATE USER privilege.
+    """
     password = HOOK_PASSWORD.replace("\\", "\\\\").replace("'", "''")
     run_as_root(
         running,
@@ -146,9 +150,10 @@ async def test_hook_test_command_reports_wrong_settings_without_changing_mariadb
 
 
 async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> None:
-    """Assert that the `hook test` command and the hook's prepare step both fail with `reason`.
+    """Assert that the MariaDB rotation hook refuses to replace the password `current`.
 
-    The hook's rollback step must still succeed.
+    Both a trial run and a real attempt must fail with a message that matches `reason`. Rolling back
+    the failed attempt must succeed.
     """
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, current)
@@ -160,8 +165,9 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
 async def test_revocation_reports_but_does_not_remove_a_password_unknown_to_strongroom(
     server: Path, tmp_path: Path
 ) -> None:
-    """If a secret's first value was generated, Strongroom does not know the password that the
-    MariaDB account had before.
+    """A MariaDB account can have several passwords, including one that was set before Strongroom
+    managed it. That password stays valid after a rotation, so the operator must be told how to
+    remove it.
     """
     hooks = write_hook(server, tmp_path)
     await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
@@ -305,7 +311,10 @@ async def test_server_certificate_can_be_verified_with_only_the_intermediate_ca(
 async def test_mysql_server_is_refused_as_unsupported(
     server: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Debian has no MySQL, so the test imitates it by querying a variable that MariaDB lacks."""
+    """The rotation hook supports only MariaDB. Debian has no MySQL server to test against, so the
+    test makes the hook query an unknown server variable. That query fails on MariaDB as the real
+    query would on MySQL.
+    """
     settings = mariadb_hook._SETTINGS.replace("max_password_errors", "no_such_variable")
     monkeypatch.setattr(mariadb_hook, "_SETTINGS", settings)
     hooks = write_hook(server, tmp_path)

@@ -32,7 +32,11 @@ def running() -> Iterator[PostgreSQL]:
 
 @pytest.fixture
 def server(running: PostgreSQL) -> PostgreSQL:
-    """PostgreSQL with the service's role `web` and the hook's non-superuser role `strongroom`."""
+    """Reset the roles of the running PostgreSQL server, and return the server.
+
+    The role `web` belongs to the application. The rotation hook logs in as `strongroom`, which may
+    create roles but is not a superuser.
+    """
     running.set_hba()
     running.query("DROP DATABASE IF EXISTS app")
     roles = running.query(
@@ -108,7 +112,10 @@ async def test_revoking_a_version_does_not_drop_an_unrelated_role_with_a_matchin
 async def test_open_database_session_survives_revocation_of_its_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    """Dropping a role would break its pooled connections, so that is left to a later rotation."""
+    """Each password has its own PostgreSQL role, and dropping that role would break the
+    application's open connections. So revocation only blocks new logins, and a later rotation drops
+    the role once it is unused.
+    """
     hooks = write_hook(server, tmp_path)
     await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
@@ -138,7 +145,10 @@ async def test_rollback_restores_old_password_if_all_secret_versions_share_one_p
 async def test_postgresql_server_log_contains_no_password(
     server: PostgreSQL, tmp_path: Path, kind: str
 ):
-    """PostgreSQL logs failed statements a second time, so the test also makes a call fail."""
+    """PostgreSQL logs the SQL statements that change a password, and logs a statement again if it
+    fails. Either entry could leak the password, so the test makes both successful and failing
+    changes.
+    """
     hooks = write_hook(server, tmp_path, type=kind)
     for action in (*ACCEPTED, HookAction.RETIRE, HookAction.ROLLBACK):
         await call_db_hook(hooks, action, NEW, OLD)

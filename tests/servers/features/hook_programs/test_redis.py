@@ -33,7 +33,9 @@ USERS = ("user web on >canary-old ~* +@all", "user strongroom on >hook +acl +con
 
 @pytest.fixture(params=["redis.conf", "users.acl"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Path, Path]]:
-    """The directory of a running Redis server, and the file in which it saves its users."""
+    """Start a Redis server. Yield its directory and the file in which it saves its users, which is
+    either an ACL file or redis.conf.
+    """
     users = tmp_path / "users.acl"
     users.touch()
     is_list = request.param == users.name
@@ -138,9 +140,10 @@ def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> Ho
 
 
 async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
-    """Assert that the `hook test` command and the hook's prepare step both fail with `reason`.
+    """Assert that the Redis rotation hook refuses to set a new password, and changes no user.
 
-    The hook's rollback step must still succeed, and no Redis user may change.
+    Both a trial run and a real attempt must fail with a message that matches `reason`. Rolling back
+    the failed attempt must succeed.
     """
     before = query_redis(base, "ACL", "LIST")
     with pytest.raises(HookFailed, match=reason):
@@ -282,9 +285,10 @@ async def test_rotation_hook_refuses_to_replace_the_password_that_it_logs_in_wit
 
 
 async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResult, int]:
-    """Rotate a Redis password without TLS; return the result and the number of trial logins.
+    """Rotate a Redis password over a connection without TLS.
 
-    Logins with the rotation hook's own account are not counted.
+    Return the rotation hook's result, and how many times the hook logged in to test the old or new
+    password. Each such login sends a password unencrypted.
     """
     (port,) = find_free_ports(1)
     users = tmp_path / "users.acl"
@@ -304,8 +308,8 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
 async def test_trial_login_sends_password_unencrypted_only_if_configuration_allows_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a control, the test ends by disabling this safeguard, and checks that it then detects the
-    unencrypted logins.
+    """The rotation hook tests a new password by logging in with it. Without TLS, that login would
+    reveal the password to the network, so it is skipped unless `cleartext_check = "allow"` is set.
     """
     result, logins = await count_logins_in_clear(tmp_path)
     assert result.checked is False

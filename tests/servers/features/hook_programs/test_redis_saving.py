@@ -55,7 +55,12 @@ def module(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @contextmanager
 def run_redis_with_module(module: Path, source: str, tmp_path: Path) -> Iterator[Path]:
-    """Run Redis with its users in redis.conf, and load the module as `source` specifies."""
+    """Start a Redis server that has loaded `module` and keeps its users in redis.conf. Yield the
+    server's directory.
+
+    `source` says what loads the module: redis.conf ("file"), an included file ("include"), the
+    command line ("arguments") or MODULE LOAD ("command").
+    """
     included = tmp_path / "modules.conf"
     included.write_text(f"loadmodule {module}" if source == "include" else "")
     settings = [*USERS, f"include {included}", "bind 127.0.0.1", "enable-module-command yes"]
@@ -88,7 +93,10 @@ def write_hook(
 async def test_rotation_is_refused_if_redis_module_is_loaded_by_command_line_or_included_file(
     module: Path, tmp_path: Path, source: str, is_remote: bool
 ) -> None:
-    """Every rotation is checked, because Redis may have been upgraded since the first one."""
+    """A rotation saves the new password with CONFIG REWRITE, after which Redis would no longer
+    start if a module is loaded from outside redis.conf. An upgrade of Redis can add such modules,
+    so every rotation checks for them.
+    """
     with run_redis_with_module(module, source, tmp_path) as base:
         hooks = write_hook(base, tmp_path, is_remote=is_remote)
         with pytest.raises(HookFailed, match="modules") as refusal:

@@ -53,7 +53,9 @@ class ProviderCluster:
         return result.body["warnings"]
 
     def issue_token(self, name: str, **claims: Any) -> tuple[str, bytes]:
-        """Return an ID token that is bound to a new key, and the CSR of that key."""
+        """Generate a key pair for the user `name`. Return what the user needs to log in: an OpenID
+        Connect ID token that is bound to that key, and a certificate signing request for it.
+        """
         csr = make_csr(new_key())
         now_s = self.parts.clock.now_s()
         all_claims = build_claims(
@@ -65,7 +67,9 @@ class ProviderCluster:
         return dict(await self.send_token(*self.issue_token(name, **claims), "192.0.2.7"))
 
     async def change_issuer(self, **settings: Any) -> list[str]:
-        """Change the provider's issuer URL, run `sign-on set` again, and return the warnings."""
+        """Change the identity provider's issuer URL, and configure the cluster to use the new URL.
+        Return the warnings that the cluster gives about this change.
+        """
         self.provider.issuer += "/new"
         return await self.connect(**settings)
 

@@ -39,7 +39,9 @@ def provider(tmp_path: Path) -> Iterator[SigningProvider]:
 
 @pytest.fixture
 def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[Canned]:
-    """A fake manager whose login endpoint issues a certificate to bob."""
+    """Yield a fake manager that drops its response to the first login request, and then issues a
+    certificate for the user bob.
+    """
     served = authority.issue(Kind.MANAGER, "m1")
     offer = {
         "issuer": provider.issuer,
@@ -71,7 +73,9 @@ def build_login_handler(authority: ClusterAuthority, name: str) -> Any:
 def test_only_first_login_needs_manager_address(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
-    """Also checks that the login request is repeated if the manager's response is lost."""
+    """The first login saves the managers' addresses, so later logins work without `--manager`. The
+    test also checks that a login request is repeated if its response is lost.
+    """
     login = ("operator", "login", "--device")
     assert "--manager ADDRESS" in run(*login).err
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"

@@ -146,7 +146,9 @@ def test_token_not_signed_by_provider_key_is_refused() -> None:
     ],
 )
 def test_rsa_ecdsa_and_ed25519_signatures_are_accepted(key: Key, alg: str) -> None:
-    """The provider also publishes keys of unknown types, which must be ignored."""
+    """An identity provider may also publish signing keys of types that Strongroom does not support.
+    These keys must be skipped, or they would block ID tokens that are signed with a supported key.
+    """
     published = [{"kty": "PQ", "kid": "new"}, {"kty": "EC", "crv": "P-1"}, key.as_dict(False)]
     token = sign_id_token(key, build_claims("ada", KEY_DIGEST, NOW_S), alg)
     assert read_token(token, read_keys(published)).name == "ada-example.org"

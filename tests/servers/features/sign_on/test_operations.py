@@ -121,7 +121,10 @@ async def test_login_with_forged_id_token_is_refused(
 async def test_user_with_same_name_cannot_take_over_existing_operator(
     cluster: ProviderCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Covers both an account that an admin added and an account that a login created."""
+    """If logins were matched to operators by name, an attacker could gain an operator's rights by
+    choosing that name at the identity provider. The test tries this on an operator who has their
+    own certificate, and on one who uses single sign-on.
+    """
     await cluster.connect(name_claim="preferred_username")
     await cluster.login("bob", preferred_username="bob")
     for name, whose in (("Ada", "certificate of their own"), ("BOB", "another person")):

@@ -14,7 +14,11 @@ from tests.harness.servers.proxy import tunnel_proxy
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    """A provider, a proxy, and a URL of the provider's keys that works only through the proxy."""
+    """Start an identity provider and an HTTPS proxy, and set HTTPS_PROXY.
+
+    Yield the provider, the proxy, and a URL for the provider's signing keys. That URL is reachable
+    only through the proxy.
+    """
     for name in ("https_proxy", "no_proxy", "NO_PROXY"):
         monkeypatch.delenv(name, raising=False)
     with signing_provider(tmp_path) as provider, tunnel_proxy(provider.issuer) as proxy:

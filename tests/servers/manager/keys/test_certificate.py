@@ -224,8 +224,9 @@ async def end_rotation_step(cluster: InitialisedCluster) -> None:
 async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(
     cluster: InitialisedCluster,
 ) -> None:
-    """By the end of a CA rotation, the manager must trust only the new CA, so that connections that
-    rely on the old CA are closed.
+    """A CA rotation has three steps, each of which changes which CAs sign or are trusted, so a
+    manager renews its certificate at each. After the last step, it must trust only the new CA, so
+    that connections that rely on the old CA are closed.
     """
     certificate, trusted = build_certificate(cluster), []
     certificate.on_distrust = trusted.append

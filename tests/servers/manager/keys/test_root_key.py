@@ -112,7 +112,11 @@ async def add_manager(
 
 
 def assert_replaced(manager: Manager, key: UnlockKey) -> None:
-    """Assert that the seal file holds only the current root key, and old store keys are gone."""
+    """Assert that a root key rotation has finished on `manager`.
+
+    The manager's key file must hold only the current root key. Its store must have no old
+    encryption keys and no damaged records.
+    """
     contents, _ = open_seal_file(manager.seal, key)
     assert contents.root_key == manager.store.root_key
     assert not contents.next_root_key
@@ -123,7 +127,8 @@ def assert_replaced(manager: Manager, key: UnlockKey) -> None:
 async def test_every_manager_gets_new_root_key_before_it_is_used(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """A root key rotation waits for offline managers, so that none misses the new key.
+    """A manager that missed the new root key could no longer decrypt the store, so the rotation
+    waits for offline managers.
 
     The test also checks that earlier backups and audit exports stay readable, and that a manager
     that joins afterwards gets the new key.
@@ -192,10 +197,12 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
     assert old.reveal() not in secrets
 
 
-async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
+async def test_incremental_backup_is_refused_if_the_root_key_changes_while_it_is_created(
     cluster, tmp_path, monkeypatch
 ):
-    """The new root key would not open the backups on which the increment builds."""
+    """Otherwise the incremental backup could not be restored: it would hold the new root key, which
+    cannot decrypt the full backup that it builds on.
+    """
     lab = BackupLab(cluster, tmp_path)
     manager = Manager.open(
         cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases
@@ -220,8 +227,9 @@ async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
 async def test_root_key_rotation_generates_another_key_if_the_only_copy_of_the_new_key_is_lost(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """The manager that generated the new root key goes offline before sharing it. The rotation
-    waits until that manager and a half-joined one are removed from the cluster.
+    """If the manager that generated a new root key dies before sharing it, the rotation can never
+    finish with that key. Once the dead manager is removed from the cluster, the rotation must start
+    over with another key.
     """
     lab = BackupLab(cluster, tmp_path)
     seal = await add_manager(cluster, tmp_path, "m2")
@@ -245,8 +253,9 @@ async def test_root_key_rotation_generates_another_key_if_the_only_copy_of_the_n
 async def test_root_key_saved_on_disk_opens_the_store_throughout_two_consecutive_key_rotations(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """Simulates a failed write: the seal file, which holds the manager's root key, is not updated
-    at the end of the first rotation.
+    """A manager may fail to update its key file at the end of a root key rotation. The next
+    rotation must not then overwrite the only saved copy of the key in use, or the manager could not
+    decrypt its store after a restart.
     """
     lab = BackupLab(cluster, tmp_path)
     only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
@@ -265,8 +274,9 @@ async def test_root_key_saved_on_disk_opens_the_store_throughout_two_consecutive
 async def test_root_key_can_be_rotated_again_at_once_after_removing_an_unlock_or_recovery_key(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """A second request to rotate the root key within an hour is normally ignored. Removing a key
-    lifts that limit, even if the removal happens during the first rotation.
+    """A second request to rotate the root key within an hour is normally ignored as a mistake. But
+    the holder of a removed unlock or recovery key may know the current root key, so a request after
+    such a removal must be carried out.
     """
     lab, unlock_keys = BackupLab(cluster, tmp_path), UnlockKeys(cluster.cases.requests)
     only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
@@ -339,10 +349,10 @@ async def test_restored_manager_finishes_a_root_key_rotation_that_began_before_t
 
 
 async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
-    """Restart the manager, continue its root key rotation until all records are re-encrypted, and
-    return the root key.
+    """Restart the manager whose data is in `directory`, and continue its root key rotation until
+    all records are re-encrypted. Return the new root key.
 
-    The rotation's last step, trimming the audit log, is tested separately.
+    The rotation's last step, which archives old audit records, is tested separately.
     """
     engine = await SqliteEngine.open(directory / "store.db", ManualClock())
     boot = str(len(list(directory.rglob("boot-*"))))
@@ -360,7 +370,9 @@ async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
 def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
     tmp_path: Path, seed: int
 ) -> None:
-    """The seal file must always hold the root key that opens the store."""
+    """A rotation writes both to the manager's key file and to the store. If a crash left the file
+    without the root key that decrypts the store, the manager could never start again.
+    """
     origin = tmp_path / "origin"
     origin.mkdir()
 

@@ -60,8 +60,10 @@ async def wait_until_unlocked(manager: Lifecycle) -> None:
 
 
 async def fetch_reported_source(manager: Lifecycle) -> tuple[str, str, bool]:
-    """Return the unlock method as the manager's own status and the cluster's status report it, and
-    whether `status` warns about it.
+    """Return how status reports describe the way in which `manager` gets its unlock key.
+
+    The three results are the method in the manager's own status, the method in the cluster's list
+    of managers, and whether there is a warning that the manager unlocks by itself.
     """
     while "cluster" not in (status := await manager.status()):  # noqa: ASYNC110  # without an event
         await asyncio.sleep(0.01)

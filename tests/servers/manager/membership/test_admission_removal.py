@@ -28,13 +28,17 @@ ELSEWHERE = "127.0.0.9:1"
 
 @dataclass
 class ThreeMembers:
-    """Three etcd members, two of which have a manager's encrypted store open on top."""
+    """An etcd cluster of three members. The first two each have an open encrypted store, through
+    which a test acts as the manager m1 or m2.
+    """
 
     members: list[RunningMember]
     stores: list[SealedStore]
 
     def build_removal(self, number: int) -> MemberRemoval:
-        """Return the background task with which manager `number` (1 or 2) removes etcd members."""
+        """Build the background job that takes removed managers out of the etcd cluster. `number` (1
+        or 2) selects the manager on which the job will run.
+        """
         store, member = self.stores[number - 1], self.members[number - 1]
         identity = SpiffeId("lab.example", Kind.MANAGER, f"m{number}")
         clock = ManualClock()
@@ -51,7 +55,9 @@ class ThreeMembers:
         return self.members[number - 1].member.settings.peer_advertise
 
     async def write_record(self, manager_id: str, state: ManagerState, address: str) -> None:
-        """Write a manager's record."""
+        """Create or replace a manager's record in the store, with `address` as its etcd peer
+        address.
+        """
         record = ManagerRecord(
             id=manager_id, name=manager_id, state=state, api_address="h:1", join_address="h:2",
             peer_address=address, joined_at=0.0,
@@ -92,8 +98,8 @@ async def three(tmp_path: Path, seed: int) -> AsyncIterator[ThreeMembers]:
 async def test_etcd_member_of_a_removed_manager_is_removed_whether_it_is_dead_or_running(
     three: ThreeMembers,
 ):
-    """A manager never removes its own etcd member, so a remaining manager must do it. The test also
-    covers a removal that a crash left half done.
+    """A manager that is being removed never takes itself out of the etcd cluster, so a remaining
+    manager must do that. The remaining manager must also finish a removal that a crash interrupted.
     """
     await three.members[2].kill()
     # The manager that removed this one's member crashed before it updated the record.

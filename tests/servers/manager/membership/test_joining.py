@@ -83,14 +83,18 @@ def serve_manager(manager: FakeManager) -> Iterator[str]:
 
 
 def request_join(directory: Path, manager: FakeManager, seed: int) -> Admitted:
-    """Request admission for a new manager."""
+    """Ask the fake `manager` to let a new manager join its cluster, and return the result. The new
+    manager keeps its files in `directory`.
+    """
     return request_join_with(
         Joiner(create_config(directory), SeededEntropy(seed), ETCD), manager, seed
     )
 
 
 def request_join_with(joiner: Joiner, manager: FakeManager, seed: int) -> Admitted:
-    """Send a join request with the join token and unlock key that `seed` generates."""
+    """Make the new manager `joiner` send a join request to the fake `manager`, and return the
+    result. The join token and unlock key are derived from `seed`.
+    """
     with serve_manager(manager) as address:
         return joiner.ask(*generate_credentials(manager, seed), (address,))
 
@@ -184,8 +188,9 @@ def test_repeating_a_completed_join_suggests_the_unlock_command(tmp_path: Path, 
 def test_refused_join_suggests_the_unlock_command_only_if_the_manager_had_already_joined(
     tmp_path: Path, seed: int, admitted: bool
 ) -> None:
-    """A manager may be killed after joining but before recording its success. The cluster then
-    refuses its used token, although the manager only needs to be unlocked.
+    """If a manager is killed just after joining, the operator may repeat the join, which fails
+    because the token is already used. Such a manager only needs `strongroom unlock`. That advice
+    would be wrong for a manager that never joined.
     """
     manager = FakeManager(ClusterAuthority())
     joiner = Joiner(create_config(tmp_path), SeededEntropy(seed), ETCD)

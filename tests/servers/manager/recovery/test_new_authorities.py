@@ -82,7 +82,7 @@ from tests.unit.backup.lab import ADA, BackupLab, build_operator, verify_backup
 
 @dataclass
 class OldCluster:
-    """A cluster whose keys are stolen, and a backup from before the theft."""
+    """A cluster whose keys the tests treat as stolen, and a backup made before the theft."""
 
     lab: BackupLab
     recovery_key: RecoveryKey
@@ -101,8 +101,8 @@ def _sign(lab: BackupLab, statement: AuditStatement) -> bytes:
 
 
 def _build_statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
-    """Return an object that creates and verifies audit checkpoints, and signs with the key of the
-    manager from before the restore.
+    """Return an object that creates and verifies checkpoints (signed summaries) of the audit log of
+    `cases`. It signs with the manager key of `signer`, the cluster that was backed up.
     """
     requests, old_id = cases.requests, signer.founded.cases.manager_id
     return AuditStatements(
@@ -161,7 +161,7 @@ def config(tmp_path: Path) -> Config:
 
 @dataclass
 class NewCluster:
-    """The restored cluster."""
+    """A cluster that was restored with `backup restore --new-authorities`, and so has new keys."""
 
     manager: Lifecycle
     unlock_key: str
@@ -321,8 +321,9 @@ async def test_pending_value_of_an_unfinished_rotation_is_flagged_as_compromised
 async def test_audit_detects_missing_record_after_keys_are_replaced(
     old: OldCluster, config: Config
 ) -> None:
-    """Replacing the encryption keys also changes each record's database key. Older audit entries
-    still use the old database keys, and must be matched to the records anyway.
+    """Records are stored under hashed names, which change when a restore replaces the cluster's
+    keys. Older audit entries still use the old names. Unless they are matched to the new names, the
+    deletion of an older record would go unnoticed.
     """
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
         record_id = value_id(SecretId(_get_secret(new.store, "db").id), VersionNumber(1))
@@ -366,7 +367,11 @@ async def test_replaced_keys_are_trusted_only_for_audit_data_older_than_the_rest
 
 
 async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> list[bytes]:
-    """Return backdated audit checkpoints of the new and old cluster, signed with the stolen key."""
+    """Forge two checkpoints (signed summaries) of the audit log with a stolen manager key.
+
+    The first describes the restored cluster, and the second the original cluster. Both are dated
+    before the restore.
+    """
     then = old.lab.founded.clock.now_s()
     backdated = replace(
         statements,

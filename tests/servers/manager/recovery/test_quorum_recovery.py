@@ -61,7 +61,9 @@ AFTER_THE_SWITCH = frozenset({"rights are suspended", "opening the store"})
 
 
 async def _unlock_alone(manager: Lifecycle, two: TwoManagers) -> None:
-    """Unlock a manager without a quorum, as with --detach, and check that it waits for one."""
+    """Start unlocking one of two managers while the other is down. Return as soon as it reports
+    that it is waiting for a quorum, and fail if it never does.
+    """
     steps = manager.unlock(UnlockRequest(unlock_key=two.key))
     async with asyncio.timeout(TIMEOUT_S):
         async for step in steps:
@@ -92,8 +94,9 @@ def _read_value(manager: Lifecycle) -> bytes:
 async def test_only_the_surviving_manager_serves_after_a_quorum_recovery(
     two: TwoManagers,
 ):
-    """Quorum recovery gives the cluster a new id. A manager that returns later sees from this id
-    that the cluster was recovered without it.
+    """If a lost manager came back and served its old data, there would be two diverging clusters.
+    Quorum recovery therefore gives the cluster a new id, and a returning manager that sees this id
+    refuses to serve.
     """
     async with run_manager(two.survivor) as manager:
         await _unlock_alone(manager, two)
@@ -138,7 +141,9 @@ async def test_only_the_surviving_manager_serves_after_a_quorum_recovery(
 
 
 async def _wait_until_refused(second: StartedEngine) -> str:
-    """Wait until the old member notices the recovery, and return its error message."""
+    """Wait until the etcd member `second` notices that its cluster was recovered without it. Return
+    the error message with which it refuses to serve.
+    """
     while True:
         try:
             await require_not_superseded(second)
@@ -174,7 +179,9 @@ async def test_failed_recovery_leaves_manager_waiting_for_quorum(two: TwoManager
 
 
 async def _fetch_unreachable(manager: Lifecycle) -> str:
-    """Return the unreachable etcd voters, once the manager's restarted etcd has identified them."""
+    """Return, as text, the etcd members that `manager` reports as unreachable. Retry until the
+    manager has noticed that the quorum is lost.
+    """
     async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
@@ -348,7 +355,9 @@ def test_cleanup_deletes_the_files_of_an_unfinished_quorum_recovery(
 
 
 def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
-    """Do the file operations that commit a quorum recovery, yielding at each crash point."""
+    """Replace etcd's data directory with a recovered copy, as the last step of quorum recovery
+    does. Yield after each file operation, so that a test can stop there to simulate a crash.
+    """
     _write_data(place.recovered, "new")
     place.decide()
     yield
@@ -366,8 +375,9 @@ def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
 def test_cleanup_completes_a_quorum_recovery_that_crashed_after_its_commit_point(
     place: RecoveryDirectory, crash: int
 ) -> None:
-    """Cleanup also deletes an SQLite file left by a migration to etcd, because that file points to
-    the etcd cluster that the recovery replaced.
+    """Once a quorum recovery has committed to the recovered data, the cleanup after a crash must
+    move that data into place. It must also delete any SQLite file left by an earlier migration,
+    which still points to the replaced etcd cluster.
     """
     (place.config.engine_dir / SQLITE_FILE).write_text("a tombstone")
     steps = _commit_stepwise(place)
@@ -395,8 +405,8 @@ def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, l
 def test_incomplete_recovery_copy_is_not_used_even_if_the_original_data_is_missing(
     place: RecoveryDirectory,
 ):
-    """Quorum recovery works on a copy of etcd's data, which may be used only after the recovery
-    commits.
+    """Quorum recovery works on a copy of etcd's data, and a crash can leave that copy half written.
+    A manager that fell back on the copy would start with incomplete data.
     """
     _write_data(place.recovered, "half")
     shutil.rmtree(place.member)

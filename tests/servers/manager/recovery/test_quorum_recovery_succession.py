@@ -33,17 +33,19 @@ class WithoutQuorum:
     """A fake storage engine that has lost its quorum."""
 
     async def barrier(self) -> None:
-        """Raise NoQuorum."""
+        """Raise NoQuorum, as a consistent read does when most etcd members are down."""
         raise NoQuorum
 
     async def status(self) -> None:
-        """Raise NoQuorum."""
+        """Raise NoQuorum instead of reporting the storage engine's status."""
         raise NoQuorum
 
 
 @dataclass
 class Peers:
-    """Imitates the peer listeners of etcd members, on loopback."""
+    """Fake etcd members on loopback addresses, which respond to every request with their cluster id
+    and the list of members.
+    """
 
     directory: Path
     seed: int
@@ -62,7 +64,7 @@ class Peers:
         self.authority.write_bytes(authority.certificate.public_bytes(Encoding.PEM))
 
     async def listen(self, address: str, name: str) -> None:
-        """Listen at an address, as a member of the cluster `name`."""
+        """Start a fake etcd member at `address`, which reports `name` as its cluster id."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.identity)
         self.names[address] = name
@@ -87,7 +89,9 @@ class Peers:
         return head.encode() + body
 
     def build_engine(self) -> StartedEngine:
-        """Return the first manager's etcd storage engine, without starting an etcd process."""
+        """Return a storage engine that has no quorum, and treats the first of these fake etcd
+        members as its own. No etcd process is started.
+        """
         settings = MemberSettings(
             name="m1",
             program=Path("/nonexistent"),
@@ -102,7 +106,7 @@ class Peers:
         return StartedEngine(WithoutQuorum(), member=EtcdMember(settings))  # type: ignore[arg-type]  # a port
 
     def config(self) -> Config:
-        """Return the first manager's configuration."""
+        """Return the configuration of a manager that owns the first of these fake etcd members."""
         peer = Address.parse(self.addresses[0], 0)
         return Config("m1", "127.0.0.1", self.directory, self.directory, peer, peer, peer)
 
@@ -122,7 +126,7 @@ async def _run_peers(directory: Path, seed: int, count: int) -> AsyncIterator[Pe
 
 @pytest.fixture
 async def five(tmp_path: Path, seed: int) -> AsyncIterator[Peers]:
-    """Five fake etcd voters, of which only the first is listening."""
+    """Yield a fake etcd cluster of five members, of which only the first accepts connections."""
     async with _run_peers(tmp_path, seed, 5) as peers:
         await peers.listen(peers.addresses[0], OLD)
         yield peers
@@ -163,8 +167,9 @@ async def test_quorum_recovery_is_allowed_if_the_reachable_peer_is_in_the_same_e
 
 
 async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -> None:
-    """Before it serves, a manager must compare its etcd cluster id with its peers', because the
-    cluster may have been recovered without it.
+    """A manager compares its own etcd's cluster id with that of its peers, to detect that the
+    cluster was recovered without it. If it skipped this check when its etcd was slow to respond, it
+    could serve outdated data.
     """
     await five.listen(five.addresses[1], NEW)
     five.requests_to_drop = 2
@@ -175,8 +180,8 @@ async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -
 
 
 async def test_manager_does_not_serve_while_local_etcd_is_unreachable(five: Peers) -> None:
-    """Before serving, a manager needs its own etcd to check that the cluster was not recovered
-    without it. Earlier, while it waits for a quorum, it tolerates an unreachable etcd.
+    """Without its own etcd, a manager cannot check whether the cluster was recovered without it, so
+    its data may be outdated. It may keep waiting for a quorum, but must not start serving.
     """
     await five.close()
     await look_for_successor(five.build_engine())

@@ -91,8 +91,8 @@ async def test_restore_keeps_secrets_but_no_old_certificates_or_tokens(config: C
 async def test_node_certificate_from_backup_is_refused_after_restore(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node's old certificate cannot be trusted, because the node may have been evicted after the
-    backup. The refused node still keeps its secret files.
+    """A node may have been evicted after the backup was made. If the restored cluster accepted the
+    certificates listed in the backup, that node would regain access to secrets.
     """
 
     async def node_in(name: str, port: Config) -> tuple[Lifecycle, NodeRecord]:
@@ -184,8 +184,8 @@ async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
 
 
 def restore_until_killed(config: Config, write: int) -> bool:
-    """Restore in a child process, and kill it before write number `write`. Return False if it
-    finished first.
+    """Restore a backup in a child process, and kill the process just before its n-th disk write,
+    where n is `write`. Return True if it was killed, and False if the restore finished first.
     """
 
     async def run() -> None:
@@ -198,7 +198,9 @@ def restore_until_killed(config: Config, write: int) -> bool:
 
 
 async def restart_and_verify(config: Config) -> State:
-    """Restart the manager, verify its data unless it is empty, and return its initial state."""
+    """Start a manager after an interrupted restore, and return the state in which it starts. If it
+    has any data, unlock it and assert that the restored data is intact.
+    """
     async with run_manager(config) as manager:
         state = manager.state
         if state is not State.EMPTY:

@@ -47,7 +47,9 @@ class Node:
 
 
 async def create_restored_node(lab: BackupLab) -> Node:
-    """Join a node, then clear the certificates in its record, as a restore does."""
+    """Add a node to the cluster, and then make the store forget the node's certificate, as
+    restoring a backup does. Return the node's key and certificate.
+    """
     cases, store = lab.founded.cases, lab.founded.store
     response = await cases.tokens.create(lab.context(), TokenDraft(role="worker", ttl_s=3600))
     key = new_key()
@@ -97,7 +99,9 @@ async def test_readmitting_a_node_after_a_restore_trusts_the_certificate_it_pres
 async def test_node_is_not_readmitted_if_two_different_certificates_claim_its_identity(
     lab: BackupLab,
 ):
-    """The manager cannot tell the real node from a thief who has an older certificate."""
+    """After a restore, the manager does not know which of a node's certificates is current. If two
+    are presented, one may be stolen, so accepting either could give a thief the node's secrets.
+    """
     node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     node.call(enrolment)
     node.call(enrolment, "abc", "198.51.100.7")

@@ -31,9 +31,10 @@ from tests.unit.backup.lab import ADA, BackupLab
 
 
 async def leave_revocation_pending(lab: BackupLab) -> None:
-    """Leave the old password of the secret `db` waiting to be revoked.
+    """Create and rotate the secret `db`, but leave its old password still to be revoked.
 
-    Its rotation hook fails to revoke it, the rotation is cancelled, and no old version is retained.
+    To reach that state, the rotation hook refuses every revocation. The rotation is then cancelled,
+    and the secret's old versions are pruned.
     """
     cluster, party = lab.founded, CredentialIssuer(refuses={HookAction.RETIRE})
     scheduled = Scheduled(cluster.cases.requests, cluster.entropy, party)

@@ -47,8 +47,9 @@ GIVE_NONE_ALONE = {
 
 
 def test_every_record_kind_is_classified_as_granting_access_or_not():
-    """A restore must not revive access that was withdrawn. So each new kind of record that grants
-    access must be handled in `waiting_rights` and `leftovers`.
+    """Restoring a backup must not revive access that was withdrawn since. This test fails when a
+    kind of store record is added, so that its author decides whether it grants access. If it does,
+    the modules `waiting_rights` and `leftovers` must handle it.
     """
     assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
 

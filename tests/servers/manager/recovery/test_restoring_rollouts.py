@@ -24,8 +24,8 @@ __all__ = ["config"]
 
 async def test_restore_preserves_progress_of_large_rollout(config, tmp_path, monkeypatch):
     async def no_round(*_):
-        """Do nothing. This stub replaces a background job that would otherwise notice that the
-        test's tasks are fake.
+        """Do nothing. This stub replaces the background job that advances rollouts, which would
+        otherwise notice that the tasks in the test's rollout do not exist.
         """
 
     monkeypatch.setattr("strongroom.cluster.control.duties.rollouts.RolloutDuty.round", no_round)

@@ -353,8 +353,9 @@ async def test_status_is_refused_to_anonymous_caller(cluster: InitialisedCluster
 async def test_status_reports_a_service_with_missing_tasks_as_unhealthy_and_says_why(
     cluster: InitialisedCluster,
 ) -> None:
-    """Operators see the names of services that they may read. The manager's root user sees only a
-    count.
+    """The report must not reveal services to callers who may not read them. An operator sees the
+    name and cause only for services that they may read. Root on the manager's machine sees only the
+    number of affected services.
     """
     for name, team, replicas in (("web", "red", 1), ("db", "blue", None)):
         spec = ServiceSpec(replicas=replicas, labels={"team": team})
@@ -425,8 +426,9 @@ async def test_only_authorised_callers_see_which_secrets_an_evicted_node_had(
 async def test_expiring_versions_are_shown_only_to_authorised_callers(
     cluster: InitialisedCluster,
 ) -> None:
-    """`status` warns seven days before a secret expires. A deployer sees warnings for their own
-    secrets; the root user of the manager's machine sees none.
+    """`status` warns seven days before a secret expires, and the warning reveals the secret's name.
+    So a deployer sees warnings only for their team's secrets, and root on the manager's machine
+    sees none.
     """
     secrets, clock = cluster.cases.secrets, cluster.clock
     admin = RequestContext(Principal(None, "ada", Role.ADMIN), "a" * 26, "d")
@@ -514,11 +516,12 @@ async def test_findings_list_only_objects_that_caller_may_see(cluster: Initialis
     assert await objects(RED) == [["cluster/"], [], []]
 
 
-async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(
+async def test_status_suggests_a_repair_command_only_to_callers_who_may_run_it(
     cluster: InitialisedCluster,
 ) -> None:
-    """The test uses a leaked secret whose value was set by hand, so the suggested command must ask
-    for a new value instead of generating a random one.
+    """For a leaked secret, `status` tells an admin to run `secret rotate`. An auditor may not
+    rotate secrets, and so gets no suggestion. The secret's value was set by hand, so the suggested
+    command reads the new value from a file.
     """
     kept = build_secret_record("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")

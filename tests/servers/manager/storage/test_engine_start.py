@@ -19,7 +19,9 @@ async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
 
 
 async def collect_progress(member: RunningMember, ends: str) -> list[str]:
-    """Return the progress messages, up to the first that ends with `ends`."""
+    """Return the progress messages that a starting manager prints while it waits for the etcd
+    `member`. Stop at the first message that ends with the text `ends`.
+    """
     steps: list[str] = []
     started = StartedEngine(member.engine, member.engine, member.member)
     waiting = asyncio.create_task(wait_for_keyring(started, CONTENTS, steps.append))
@@ -34,8 +36,8 @@ async def collect_progress(member: RunningMember, ends: str) -> list[str]:
 
 
 async def test_damaged_etcd_data_is_reported(member: RunningMember) -> None:
-    """After etcd has crashed repeatedly, the progress message points to etcd's log and to the
-    manual.
+    """With damaged data, etcd crashes at every start. The manager must say so, and point to etcd's
+    log and to the manual. Otherwise the operator would see only that it is still waiting.
     """
     await member.member.stop()
     settings = member.member.settings

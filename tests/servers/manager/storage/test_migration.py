@@ -65,7 +65,9 @@ async def test_store_migrates_from_sqlite_to_etcd_and_still_uses_etcd_after_a_re
 
 
 async def test_migration_interrupted_at_any_step_leaves_one_complete_store(config: Config) -> None:
-    """Simulates a manager crash, with no cleanup, after each step of the migration."""
+    """The test crashes a manager after each step of a migration from SQLite to etcd. After every
+    restart, the manager must still find its secret in one of the two.
+    """
     async with init_on_sqlite(config) as (manager, key):
         pass
     step = 0
@@ -94,7 +96,7 @@ async def test_migration_interrupted_at_any_step_leaves_one_complete_store(confi
 
 
 async def _abort_migration(manager: Lifecycle) -> None:
-    """Stop the migration without cleaning up: the imported data stay."""
+    """Stop a migration from SQLite to etcd as a crash would, leaving the copied data behind."""
     await manager._changes.background.stop()
 
 
@@ -110,7 +112,9 @@ async def test_manager_keeps_serving_from_sqlite_if_migration_cannot_write_its_d
 
 
 async def test_failed_migration_leaves_sqlite_serving(config: Config) -> None:
-    """The migration fails because etcd's peer port is in use."""
+    """The test makes a migration from SQLite to etcd fail by occupying etcd's port. The manager
+    must keep serving from SQLite, and a second attempt must succeed once the port is free.
+    """
     async with init_on_sqlite(config) as (manager, _):
         with (
             _occupy_port(config.peer_listen),

@@ -35,7 +35,9 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def provide_space(disk: Path, refusal: Conflict) -> None:
-    """Grow the disk until it has the free space that the error message asks for."""
+    """Enlarge the test file system `disk` until it has as much free space as the out-of-space error
+    `refusal` asks for.
+    """
     needed = int(re.findall(r"needs (\d+) MiB", refusal.message)[0])
     used = shutil.disk_usage(disk).used
     resize_disk(disk, used // MIB + 2 + needed)

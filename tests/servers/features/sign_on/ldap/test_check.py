@@ -17,7 +17,10 @@ LOCK = "pwdAccountLockedTime"
 
 @pytest.fixture
 async def office(cluster):
-    """A function that returns the current access of bob and carol (team web) and dan (admin)."""
+    """Log in three LDAP users: bob and carol of the team `web`, and the admin dan.
+
+    Return a function that reports, by user name, what each user may currently access.
+    """
     server = cluster.server
     bob, carol, dan = map(server.add_person, ("bob", "carol", "dan"))
     web = server.add_group("web", server.add_group("frontend", bob, carol))

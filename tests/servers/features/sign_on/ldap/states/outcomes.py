@@ -38,7 +38,9 @@ def format_days_from_now(days):
 
 @asynccontextmanager
 async def start_real_time_cluster(server, directory, seed):
-    """Yield a cluster that is connected to the LDAP server and uses the real clock."""
+    """Yield a cluster that checks logins against the LDAP server `server`. The cluster uses the
+    real clock instead of a simulated one.
+    """
     async with initialise_cluster(directory, Clock(), seed) as parts:
         cluster = DirectoryCluster(parts, server)
         await cluster.connect(max_failures=20, full_schema=True)
