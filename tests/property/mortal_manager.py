@@ -33,20 +33,27 @@ Delivery = tuple[str, str, int]
 
 
 class Died(Exception):  # noqa: N818  # what happened to the manager
-    """Raised by every step of a manager after its simulated crash."""
+    """Raised when a manager tries to use its store or send a message after its simulated crash."""
 
 
 class Fuse:
-    """Counts a manager's steps, and crashes the manager at a chosen step."""
+    """Simulates the crash of a manager at a chosen step.
+
+    A step is a point at which the manager calls its storage engine, gets the result of a
+    transaction, or sends a message to an agent.
+    """
 
     def __init__(self, blow_at: int | None = None) -> None:
-        """Crash instead of taking step number `blow_at` (from 0), or never if it is None."""
+        """Let the manager take `blow_at` steps and then crash. With None, it never crashes."""
         self.blow_at = blow_at
         self.steps: list[str] = []
         self.gone = asyncio.Event()
 
     def step(self, name: str) -> None:
-        """Record a step, or raise `Died` if the crash is due or has happened."""
+        """Record that the manager takes the step `name`, such as a transaction.
+
+        Raise `Died` instead if the manager is set to crash at this step, or has already crashed.
+        """
         if self.gone.is_set() or len(self.steps) == self.blow_at:
             self.gone.set()
             raise Died(name)
@@ -66,19 +73,23 @@ class CrashingEngine:
     async def transact(
         self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Run the transaction, with one crash point before it and one after it."""
+        """Run a transaction on the real engine. A simulated crash may occur before or after it."""
         self._fuse.step("transact")
         outcome = await self._engine.transact(request_id, compares, operations)
         self._fuse.step("answer")
         return outcome
 
     async def barrier(self) -> int:
-        """Run the read barrier, with a crash point before it."""
+        """Return a store revision that includes all acknowledged writes, unless the manager
+        crashes.
+        """
         self._fuse.step("barrier")
         return await self._engine.barrier()
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Yield the engine's changes until the manager has crashed."""
+        """Yield batches of changes from the real storage engine; raise `Died` after a simulated
+        crash.
+        """
         async for batch in self._engine.watch(prefix, from_revision):
             if self._fuse.gone.is_set():
                 raise Died("watch")
@@ -86,7 +97,11 @@ class CrashingEngine:
 
 
 class CrashableCluster:
-    """A SQLite store, its current manager, and all values that any of its managers has sent."""
+    """A cluster on SQLite whose single manager can be crashed and restarted.
+
+    The attribute `delivered` records which secret versions were sent to which nodes, across all
+    restarts.
+    """
 
     def __init__(self, path: Path, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
         self.path = path
@@ -120,12 +135,16 @@ class CrashableCluster:
 
     @property
     def lab(self) -> DispatchLab:
-        """The test harness around the manager that is currently running."""
+        """The `DispatchLab` through which tests operate the currently running manager."""
         assert self._lab is not None
         return self._lab
 
     async def start_manager(self, fuse: Fuse | None = None) -> None:
-        """Start a new manager, which `fuse` can crash. Steps during startup are not counted."""
+        """Kill the running manager, if there is one, and start a new manager on the same store.
+
+        `fuse` sets the step at which the new manager crashes. Steps are counted from the end of its
+        startup.
+        """
         await self.kill_manager()
         self.lives += 1
         self.fuse = Fuse()
@@ -148,7 +167,7 @@ class CrashableCluster:
         self._stores = self._lab = None
 
     async def attempt(self, act: Awaitable[object]) -> bool:
-        """Await `act` until it ends or the manager crashes; return whether the manager survived."""
+        """Await the operation `act`; return True if it completes, False if the manager crashes."""
         acting = asyncio.ensure_future(act)
         dying = asyncio.create_task(self.fuse.gone.wait())
         try:
@@ -165,7 +184,7 @@ class CrashableCluster:
         return True
 
     def node_id(self, name: str) -> NodeId:
-        """Return a node's id, evicted or not."""
+        """Return the id of the node called `name`, even if that node was evicted."""
         return next(
             NodeId(stored.record.id)
             for stored in self.lab.view.nodes.values()
@@ -173,7 +192,7 @@ class CrashableCluster:
         )
 
     async def deliver(self, name: str) -> None:
-        """Connect to the manager as the node `name`, and acknowledge its initial assignments."""
+        """Connect to the manager as the node `name`, receive its secrets, and acknowledge them."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id)
         connection = FakeAgentConnection(lambda message: self._record_sent(node_id, message), keys)
@@ -194,7 +213,10 @@ class CrashableCluster:
                 await running
 
     async def issue(self, name: str) -> None:
-        """As the node `name`, request one secret per service, and record it in `self.delivered`."""
+        """Act as the node `name`, and ask the manager for the first secret of each of its services.
+
+        Each secret version that the manager returns is recorded in `self.delivered`.
+        """
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id).public_keys()
         recipient = Recipient.choose(keys, node_id, ISSUE)
@@ -207,7 +229,10 @@ class CrashableCluster:
                     self.delivered.add((node_id, file.secret_id, issued.version))
 
     async def _record_sent(self, node_id: NodeId, message: wire.FromManager) -> None:
-        """Record the values in a message from the manager, with a crash point before it."""
+        """Add the secret versions that `message` carries to a node to `self.delivered`.
+
+        The manager's simulated crash may occur first, in which case nothing is recorded.
+        """
         self.fuse.step(type(message).__name__)
         if isinstance(message, wire.Values):
             self.delivered |= {

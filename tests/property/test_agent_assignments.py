@@ -28,9 +28,10 @@ sets = st.lists(services, max_size=4, unique_by=lambda s: s.service_id)
 
 
 def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, ServiceAssignment]:
-    """Apply the mount plan `made` to a model node, and return the node's services.
+    """Simulate the mount, update and remove actions of the plan `made`, and return the new state.
 
-    Fail on any action that a kernel would refuse.
+    `node` and the result map service ids to the mounted services. An impossible action, such as
+    mounting a service twice, fails the test.
     """
     node = dict(node)
     for action in made.actions:

@@ -112,7 +112,9 @@ def worlds(draw: st.DrawFn) -> ClusterState:
 
 
 def list_expected_files(world: ClusterState, node: str) -> set[tuple[str, str, str, int]]:
-    """Return (service, target, secret, version) for every file a node should have."""
+    """Return (service id, file name, secret id, version) for each secret file that `node` should
+    have.
+    """
     files: set[tuple[str, str, str, int]] = set()
     for task in world.tasks:
         if task.node_id != node or task.state.value != "running":

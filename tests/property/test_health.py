@@ -22,7 +22,11 @@ def build_checked_service(name: str, version: int) -> ServiceAssignment:
 
 
 class Node(RuleBasedStateMachine):
-    """Drives `HealthWatch`, and compares its reports with a model that keeps all check results."""
+    """A state machine that tests `HealthWatch`, which tracks the health checks of a node's
+    services.
+
+    Its health reports must match those of a simple model that remembers every check result.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -108,7 +112,10 @@ class Node(RuleBasedStateMachine):
 
 
 def _compute_health(results: list[bool]) -> bool | None:
-    """Return the health that a series of check results implies, or None if it is undecided."""
+    """Return whether a service is healthy after these health check results, or None if undecided.
+
+    One success makes it healthy, and `RETRIES` failures in a row make it unhealthy.
+    """
     verdict: bool | None = None
     for count in range(1, len(results) + 1):
         if results[count - 1]:

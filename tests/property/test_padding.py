@@ -43,7 +43,9 @@ def test_padded_size_never_decreases_as_content_grows(first: int, second: int) -
 
 @given(SIZES)
 def test_padded_size_reveals_only_the_leading_bits_of_the_plaintext_length(size: int) -> None:
-    """Padmé padding reveals only O(log log n) bits of a length n."""
+    """The size of a ciphertext must not give away the exact length of a secret. The Padmé padding
+    scheme rounds a length n up, so that only its first O(log log n) bits can be nonzero.
+    """
     padded = aead.padded_size(size)
     significant = padded >> ((padded & -padded).bit_length() - 1)
     assert significant.bit_length() <= (padded.bit_length() - 1).bit_length() + 1

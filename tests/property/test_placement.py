@@ -29,7 +29,7 @@ from strongroom.cluster.store.view import Stored, View
 
 @dataclass(frozen=True)
 class ClusterState:
-    """The inputs of `place`: services, nodes, node states and existing tasks."""
+    """The services, nodes, node states and existing tasks from which task placement is computed."""
 
     services: list[ServiceRecord]
     nodes: list[NodeRecord]
@@ -185,7 +185,9 @@ def test_task_placement_converges_within_two_runs(world: ClusterState) -> None:
 
 @given(worlds())
 def test_task_on_eligible_node_is_not_removed(world: ClusterState) -> None:
-    """The exceptions are surplus replicas, tasks on down nodes, and tasks whose uids conflict."""
+    """A task may still be removed from an eligible node for three reasons: its service has too many
+    replicas, the node is down, or another service on the node has the same uid.
+    """
     removed = {task.id for task in world.place().remove}
     services = {service.id: service for service in world.services}
     for task in world.tasks:
@@ -249,7 +251,7 @@ def test_service_inspect_reports_the_same_missing_replicas_as_the_placement_algo
 
 
 def _strip_cause(reason: str) -> str:
-    """Return the part of a shortage message that says how many tasks are missing."""
+    """Return a message about tasks that could not be placed, without the cause after its colon."""
     return reason.partition(":")[0]
 
 

@@ -68,7 +68,9 @@ def test_shell_filter_round_trips_through_shlex(value: str) -> None:
 @example(value=bytes(range(1, 256)))
 @given(value=BYTES)
 def test_shell_filter_round_trips_through_real_shell(value: bytes) -> None:
-    """The shell sources the rendered text with `.`, as a service would source its dotenv file."""
+    """The template filter `shell` quotes a secret for use in a shell script. When `sh` sources the
+    rendered file, as a service would, it must get exactly the original value.
+    """
     found = try_render('A=x{{ secret "pw" | shell }}y\nexport A\n', value)
     if found is None:
         assert b"\0" in value

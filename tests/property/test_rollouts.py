@@ -113,7 +113,7 @@ class Fleet:
         return RolloutHolds([self.rollout]).version(self.task(node), SECRET) or self.primary
 
     def report(self, node: NodeId) -> None:
-        """Mount the assigned version on the node, unless the node is down."""
+        """Simulate `node` mounting the secret version assigned to it, unless the node is down."""
         if node not in self.down:
             self.mounted[node] = self.assigned(node)
 
@@ -138,7 +138,11 @@ class Fleet:
         )
 
     def step(self) -> None:
-        """Advance the rollout, and assert that it respects pauses, group order and group size."""
+        """Advance the rollout by one step, and assert that it follows its update policy.
+
+        A paused rollout must update no further nodes. A group of nodes may start only after the
+        previous group has finished, and must not exceed the configured size.
+        """
         before = self.rollout
         if before.finished_at is not None:
             return

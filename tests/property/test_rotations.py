@@ -26,11 +26,14 @@ MAX_WRITES = 40
 
 
 class Died(Exception):  # noqa: N818  # it is no error
-    """The manager was killed."""
+    """Raised in place of a write to the store, to simulate a crash of the manager."""
 
 
 class CrashingManager:
-    """Runs a rotation, crashes once before write number `dies_before`, and then resumes."""
+    """Simulates a manager that crashes once during a secret rotation, and then resumes it.
+
+    The crash comes just before its n-th write to the store, where n is `dies_before`.
+    """
 
     def __init__(self, rotating: RotationLab, dies_before: int) -> None:
         self.rotating = rotating
@@ -45,7 +48,10 @@ class CrashingManager:
         return write
 
     async def finish_rotation(self) -> None:
-        """Run the rotation to its end, and check the invariants after every step."""
+        """Run the secret rotation to its end, and resume it if the manager crashes.
+
+        After each step, assert that the secret's current value is still a working password.
+        """
         duty = self.rotating.duty(self.guarded)
         for _ in range(MAX_WRITES):
             try:
@@ -60,7 +66,8 @@ class CrashingManager:
                 return
 
     def check(self) -> None:
-        """Assert that the external system accepts the secret's current value.
+        """Assert that the secret's current value is accepted by the fake system that checks
+        passwords.
 
         Also assert that at most one rotation is in progress.
         """
@@ -127,7 +134,10 @@ async def test_rotation_keeps_the_old_version_if_hook_responses_are_lost_and_the
 
 
 def _check_order(rotating: RotationLab, actions: list[HookAction]) -> None:
-    """Assert that the hook got exactly these actions, in order; repeats are allowed."""
+    """Assert that the rotation hook was called with exactly `actions`, in that order.
+
+    An action may occur several times in a row, because a manager retries it after a crash.
+    """
     called = rotating.party.actions()
     assert sorted(called, key=actions.index) == called
     assert set(called) == set(actions)

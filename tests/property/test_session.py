@@ -14,9 +14,11 @@ State = dict[str, tuple[dict[str, int], dict[str, float | None] | None]]
 
 
 def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
-    """Return a strategy for lists of up to `size` events, such as a lost message or a restart.
+    """Return a Hypothesis strategy for lists of up to `size` events between an agent and its
+    managers.
 
-    If `leased` is false, the secret files in those events never expire.
+    Examples are a change of services, a lost message and a restart. If `leased` is false, the
+    generated services have secret files that never expire.
     """
     files = st.dictionaries(st.sampled_from(SECRETS), st.integers(1, 4), max_size=3)
     leases = st.sampled_from([None, {}, {"a": 30.0, "b": 90.0}, {"c": 600.0}])
@@ -32,7 +34,11 @@ def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
 
 
 def build_assignments(state: State) -> list[ServiceAssignment]:
-    """Build an assignment for each service. Its files expire unless its leases are None."""
+    """Convert `state` to the `ServiceAssignment` objects that a manager would send to an agent.
+
+    `state` maps each service name to its secret versions and their lease durations. If the
+    durations are None, the service's files never expire.
+    """
     return [
         build_service_assignment(name, *files.items(), wipe=leases is not None, leases=leases)
         for name, (files, leases) in state.items()
@@ -54,7 +60,11 @@ def build_manager(counter: int, unique: str, *services: ServiceAssignment) -> Sc
 
 
 def heal(driver: SessionDriver) -> None:
-    """Send one more change from every manager, so that the agent detects any lost message."""
+    """Let the agent catch up with its managers, by running the simulation without further faults.
+
+    The managers first add one more service, because the agent notices a lost message only when a
+    later message arrives.
+    """
     first = driver.managers[0]
     first.assign(*first.services.values(), build_service_assignment("last", ("last", 1), uid=2000))
     for peer in driver.managers:

@@ -187,7 +187,11 @@ def choose_naively(
     prefs: Sequence[str],
     rank: Rank,
 ) -> NodeRecord:
-    """Choose the next node by ranking all candidates from scratch; `choose` is min or max."""
+    """Choose one of the `candidates` with a slow but simple model of spreading tasks by node label.
+
+    `held` lists the nodes that already run the service. Pass `min` as `choose` for the node that
+    should get a task, or `max` for the node that should lose one.
+    """
     for pref in prefs:
         label = pref.removeprefix("spread=node.labels.")
         counts = Counter(n.labels.get(label, "") for n in held)
@@ -222,8 +226,8 @@ numbers = st.sets(st.integers(0, 8))
 def test_nodes_are_ranked_for_task_placement_in_the_same_order_as_by_a_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], load: list[int], where: set[int], many: int
 ) -> None:
-    """Existing tasks count towards a zone's total, even if their nodes are not among the
-    candidates.
+    """The model recounts the tasks in each zone before every choice. It counts all existing tasks,
+    including those on nodes that cannot be chosen, and the real ranking must do the same.
     """
 
     def rank(candidate: NodeRecord) -> tuple[int, str]:
@@ -256,7 +260,9 @@ def test_spreading_tasks_by_label_chooses_the_same_nodes_as_a_naive_model(
     shunned: set[int],
     replicas: int,
 ) -> None:
-    """Nodes on which the service was unhealthy are chosen last, whatever their load or zone."""
+    """The model picks one node at a time, by the number of tasks in its zone and then by its load.
+    It picks a node on which the service was unhealthy only when no other node is left.
+    """
     here = [build_task(n.id) for n in nodes if int(n.id[1:]) in where]
     loading = [build_task(n.id, f"o{o}") for n in nodes for o in range(load[int(n.id[1:])])]
     tasks = [*here, *loading]
@@ -304,9 +310,9 @@ def test_spreading_tasks_by_label_chooses_the_same_nodes_as_a_naive_model(
 def test_scaling_down_removes_the_same_tasks_as_a_naive_model(
     nodes: list[NodeRecord], prefs: tuple[str, ...], kinds: list[str], replicas: int
 ) -> None:
-    """Tasks on down nodes are removed first, then unhealthy tasks, then healthy tasks.
+    """The model removes tasks on down nodes first, then unhealthy tasks, then healthy tasks.
 
-    Until it is removed, every task counts towards the balance between zones.
+    Within each category, it takes a task from the fullest zone, counting tasks of all categories.
     """
     tasks = [build_task(n.id) for n in nodes]
     of = {n.id: kinds[int(n.id[1:])] for n in nodes}

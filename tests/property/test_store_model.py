@@ -47,7 +47,10 @@ ACTS = st.builds(
 
 
 class Runner:
-    """Applies writes to the real stores and to a dictionary, and compares the results."""
+    """Applies each write to a manager's real store and to a dictionary that models the store.
+
+    It asserts that both accept the same writes, and end up with the same records.
+    """
 
     def __init__(self, stores: list[SealedStore]) -> None:
         self.stores = stores
@@ -84,9 +87,10 @@ class Runner:
             self.read[act.manager, act.record_id] = (stored, model[1])
 
     def decide(self, act: PlannedWrite) -> tuple[bool, Step | None, NameRecord | None]:
-        """Predict the outcome of the write `act` from the model.
+        """Predict the outcome of the write `act`, using the dictionary that models the store.
 
-        Return (whether it should succeed, the store operation to commit, the resulting record).
+        Return whether the write should succeed, the store operation that performs it, and the
+        resulting record.
         """
         self.number += 1
         record = NameRecord(id=act.record_id, owner=f"owner-{self.number}")
@@ -128,7 +132,10 @@ def test_writes_from_two_managers_match_naive_model(acts: list[PlannedWrite], se
 
 
 async def count_up(rounds: list[int], seed: int) -> None:
-    """Increment a counter from two managers, with `rounds[i]` concurrent writes in round i."""
+    """Let two managers race to increment a stored counter, and assert that no increment is lost.
+
+    Each number in `rounds` says how many concurrent writes are attempted in one round.
+    """
     with tempfile.TemporaryDirectory() as directory:
         async with open_sqlite_store(Path(directory), seed) as lab:
             stores = [await lab.open("m1"), await lab.open("m2")]

@@ -62,7 +62,11 @@ RANKS = ["none", "view", "use", "control"]
 def compute_expected_rank(
     ann: OperatorRecord, teams: Sequence[TeamRecord], labels: Mapping[str, str]
 ) -> int:
-    """Return the operator's highest access level on an object, as an index into `RANKS`."""
+    """Compute the highest access level that the operator `ann` should have to an object with
+    `labels`.
+
+    Both her role and her teams can grant access. The level is returned as an index into `RANKS`.
+    """
     ranks = [0]
     if ann.role is OperatorRole.DEPLOYER and all(
         key in labels and labels[key] == value for key, value in ann.labels.items()

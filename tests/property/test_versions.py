@@ -27,7 +27,10 @@ OVERLAPS = st.none() | st.sampled_from([0.0, 5.0, 20.0])
 
 
 class Versions(RuleBasedStateMachine):
-    """Changes a secret's record and an independent model in step, and compares them."""
+    """A state machine that applies random operations, such as rotations and rollbacks, to a secret.
+
+    After each operation, the secret's versions must match those of an independent model.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -177,7 +180,9 @@ TestVersions.settings = settings(max_examples=60, stateful_step_count=40)
 
 
 def test_rolled_back_secret_version_is_pruned_before_older_versions() -> None:
-    """A later rollback must not return to that version either, unless requested explicitly."""
+    """A version that was undone by a rollback is probably bad, so older versions are more worth
+    keeping. For the same reason, a later rollback skips it unless it is requested by number.
+    """
     machine = Versions()
     good = rotated(machine.secret, 1, 1_001.0, "test", overlap_s=0.0)
     bad = rotated(good, 1, 1_002.0, "test", overlap_s=0.0)
@@ -194,7 +199,9 @@ def test_rolled_back_secret_version_is_pruned_before_older_versions() -> None:
 
 
 def test_secret_can_be_rolled_back_after_its_version_history_was_truncated() -> None:
-    """To stay small, a secret's record forgets its oldest destroyed versions."""
+    """To stay small, a secret's record drops the entries of its oldest destroyed versions. A
+    rollback must still find the previous version in the shortened list.
+    """
     machine = Versions()
     for _ in range(3 * MAX_DESTROYED_VERSIONS):
         machine.rotate(overlap_s=0.0)

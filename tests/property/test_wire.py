@@ -21,7 +21,10 @@ CANARY = b"canary-88d1"
 
 
 def with_every_field(kind):
-    """Return a strategy that draws every field, because Hypothesis cannot use default factories."""
+    """Return a Hypothesis strategy for instances of the class `kind`, with every field generated.
+
+    No field is left at its default, because Hypothesis cannot use the fields' default factories.
+    """
     return st.builds(kind, **{name: st.from_type(of) for name, of in get_type_hints(kind).items()})
 
 

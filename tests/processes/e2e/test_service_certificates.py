@@ -43,7 +43,10 @@ else:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A cluster with 20-second service certificates, service red on two nodes and blue on one."""
+    """A cluster of two nodes whose service certificates are valid for only 20 seconds.
+
+    The service `red` runs on both nodes, and the service `blue` on the first.
+    """
     with empty_cluster() as running:
         running.initialise(service_ttl_s=TTL_S)
         for _ in range(2):
@@ -204,7 +207,11 @@ def test_spiffe_socket_serves_renewed_certificates_only_to_its_service(
 
 
 def try_spiffe_socket(agent: AgentProcess, service: str, uid: int, path: Path) -> tuple[str, str]:
-    """Connect to the SPIFFE socket inside and outside `exec`; return both outcomes."""
+    """Try twice to connect to a SPIFFE socket as `service`, and return both outcomes.
+
+    The first attempt runs under `strongroom-agent exec`. The second runs on the host as `uid`, and
+    connects to `path`. An outcome is "connected" or the name of the exception.
+    """
     inside = [
         agent.argv[0], "exec", "--service", service, "--run-dir", str(agent.run_dir), "--",
         PYTHON, "-I", "-c", _CONNECT, "/run/strongroom/spiffe.sock",

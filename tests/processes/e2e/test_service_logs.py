@@ -25,14 +25,17 @@ while :; do [ -e {go} ] && echo went; sleep 0.2; done
 
 
 def fetch_logs(admin: CommandLine) -> list[dict[str, str]]:
-    """Return the lines that `service logs` prints."""
+    """Run `strongroom service logs web`, and return each log line as a parsed JSON object."""
     output = admin.ok("service", "logs", "web", "--format", "json")
     return [json.loads(line) for line in output.splitlines()]
 
 
 @contextmanager
 def run_program(admin: CommandLine, agent: AgentProcess) -> Iterator[Process]:
-    """Run PROGRAM under `exec` as the service web, and stop it afterwards."""
+    """Run the shell script `PROGRAM` as the service `web`, under `strongroom-agent exec`.
+
+    Yield the process, and stop it when the block ends.
+    """
     go = agent.run_dir.parent / "go"
     command = [str(SCRIPTS / "strongroom-agent"), "exec", "--service", "web"]
     command += ["--run-dir", str(agent.run_dir), "--"]
@@ -51,9 +54,9 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def test_service_logs_shows_program_output_with_secrets_redacted(cluster: RunningCluster) -> None:
-    """A separate process stores the output, so it stays available and redacted after an agent
-    crash.
+def test_service_logs_command_shows_program_output_with_secrets_redacted(cluster: RunningCluster):
+    """The log must still be available and redacted after the agent crashes. That is possible
+    because a separate process, not the agent, stores the program's output.
     """
     admin, agent = open_admin_shell(cluster), cluster.add_agent(name="w1")
     admin.ok("secret", "create", "db", stdin=b"hunter22")

@@ -34,7 +34,11 @@ def checkout(tmp_path):
 
 
 def list_work(checkout, scope, python=""):
-    """Run `setup_venv.sh`; return the venvs it created and the lock files it installed."""
+    """Run `setup_venv.sh` in `checkout`, and return a list of what the script did.
+
+    The list has one entry for each virtual environment that it created, and one for each
+    requirements lock file that it installed.
+    """
     (checkout / "calls").write_text("")
     done = set_up(checkout, scope, python and checkout / python)
     assert done.returncode == 0, done.stderr
@@ -73,7 +77,9 @@ def test_locked_dependencies_are_reinstalled_after_another_tool_replaced_a_packa
 
 
 def test_venv_without_pip_is_recreated(tmp_path):
-    """Ctrl-C during its creation leaves a venv without pip, in which every install would fail."""
+    """Pressing Ctrl-C while a venv is being created can leave it without pip. If `setup_venv.sh`
+    reused that venv, every later package installation would fail.
+    """
     for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
         (tmp_path / empty).parent.mkdir(exist_ok=True)
         (tmp_path / empty).touch()

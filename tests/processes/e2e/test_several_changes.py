@@ -18,7 +18,7 @@ def site():
 
 
 def list_audited_changes(cluster):
-    """Return the audit entries of the operator ada's allowed requests."""
+    """Return the audit log entries for the requests that the operator `ada` was allowed to make."""
     entries = cluster.ok("GET", "/v1/audit?limit=1000")["entries"]
     return [entry for entry in entries if entry["allowed"] and entry["caller"].endswith("/ada")]
 
@@ -53,7 +53,9 @@ def test_a_refused_command_changes_nothing(site, command):
 
 
 def test_secret_update_can_change_the_overlap_period_and_rotation_interval_together(site):
-    """The new overlap period must be validated against the new interval, not the old one."""
+    """The overlap period, in which the old and new versions are both valid, must fit into the
+    rotation interval. If it were checked against the old interval, a valid update would be refused.
+    """
     _, ada = site
     ada.ok("secret", "create", "both", "--generate", "hex", "--rotate-every", "2h")
     for hours, period in (

@@ -161,7 +161,10 @@ def agent():
 
 
 def run(script, **variables):
-    """Run a script in its own directory and mount namespace; return the words that it printed."""
+    """Run a bash script in a temporary directory and a private mount namespace.
+
+    Return its standard output, with each run of whitespace replaced by one space.
+    """
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)  # noqa: PTH101, S103  # the services work in it
         with subprocess.Popen(

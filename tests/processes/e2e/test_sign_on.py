@@ -43,11 +43,16 @@ class SignOnSite:
     them."""
 
     def open_shell(self, name: str) -> CommandLine:
-        """Return a shell with the named user's own home directory."""
+        """Return a shell for running CLI commands as the user `name`, with a separate home
+        directory.
+        """
         return CommandLine(self.cluster.base / name)
 
     def login(self, shell: CommandLine, act: Callable[[str], object], *words: str) -> CommandResult:
-        """Run `operator login`, and call `act` with the URL that it prints."""
+        """Run `strongroom operator login` in `shell`, and return its exit code and output.
+
+        The callback `act` plays the user: it is called with the login URL that the command prints.
+        """
         log = shell.home / "operator.log"
         log.unlink(missing_ok=True)
         command = shell.start("operator", "login", "--no-browser", *words)
@@ -80,7 +85,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignOnSite]:
 
 @pytest.fixture
 def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
-    """The module's shared cluster, whose sign-on settings and users are reset after the test."""
+    """The module's shared cluster, for a test that changes its single sign-on configuration.
+
+    After the test, the sign-on settings and the identity provider's accounts are restored.
+    """
     yield site
     site.provider.set_accounts(**PEOPLE)
     site.admin.ok(*site.connection)
@@ -191,8 +199,10 @@ def test_oidc_client_secret_is_used_for_login_but_never_printed_or_stored_in_pla
 def test_login_checks_the_required_group_in_a_nested_oidc_claim(
     changeable_site: SignOnSite,
 ) -> None:
-    """The test also checks that `operator login` can reach the OIDC provider through an HTTPS
-    proxy.
+    """A provider may list a user's groups in a nested claim, such as `realm_access.roles`. If that
+    claim is configured, the top-level `groups` claim must not let a user in.
+
+    One login goes through an HTTPS proxy, to check that proxies work too.
     """
     site = changeable_site
     site.provider.set_accounts(
@@ -218,7 +228,9 @@ def test_login_checks_the_required_group_in_a_nested_oidc_claim(
 def test_tokens_with_hundreds_of_groups_are_accepted(
     changeable_site: SignOnSite, tmp_path: Path
 ) -> None:
-    """Tokens can be large: some providers list all groups in both the ID and access token."""
+    """Some identity providers list all of a user's groups in both the ID token and the access
+    token. A tight limit on the size of tokens would lock out users with many groups.
+    """
     with signing_provider(tmp_path) as provider:
         (tmp_path / "ca.pem").write_text(provider.authorities)
         other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
@@ -238,10 +250,10 @@ def test_tokens_with_hundreds_of_groups_are_accepted(
 def test_user_can_log_in_through_a_lemonldap_oidc_provider(
     changeable_site: SignOnSite, tmp_path: Path
 ):
-    """This also tests the verification of the access token against its hash (`at_hash`).
+    """The user must become an admin through a LemonLDAP group.
 
-    The user becomes an admin through a group, and fetching groups from LemonLDAP needs a verified
-    access token.
+    Strongroom fetches the groups with the access token, which it first verifies against the ID
+    token's `at_hash` claim. So the login exercises that verification too.
     """
     site, (port,) = changeable_site, find_free_ports(1)
     with run_lemonldap(tmp_path, port) as provider:

@@ -32,9 +32,11 @@ def test_cluster_works_under_the_shipped_systemd_units(systemd: UserSystemd) -> 
 
 @pytest.mark.threat("T-95")
 def test_manager_unlocks_with_a_tpm_encrypted_systemd_credential(base: Path) -> None:
-    """Another TPM cannot decrypt the credential.
+    """The credential holds the unlock key, so a thief must not be able to decrypt it with another
+    machine's TPM.
 
-    `status` shows whether a TPM or only systemd's host key protects the credential.
+    `strongroom status` must show whether the credential is protected by a TPM, or only by systemd's
+    host key on the disk.
     """
     page = read_section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
     (settings,) = re.findall(r"^```ini\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

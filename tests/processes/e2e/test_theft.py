@@ -41,7 +41,10 @@ class StolenCredentials:
 def _create_cluster(
     cluster: RunningCluster, admin: CommandLine
 ) -> tuple[AgentProcess, StolenCredentials]:
-    """Create a cluster with a team and a service, and a backup of it."""
+    """Initialise `cluster` with a node, a secret, a service and a team, and back it up.
+
+    Return the node's agent, and the credentials that the test treats as stolen.
+    """
     cluster.initialise()
     assert cluster.operator is not None
     socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
@@ -145,7 +148,11 @@ def _assert_credentials_refused(
 
 
 def _assert_stolen_manager_refused(cluster: RunningCluster, agent: AgentProcess) -> None:
-    """Assert that the stolen manager can neither impersonate the new one nor unlock its store."""
+    """Assert that a stolen manager is useless against the manager that has replaced it.
+
+    `agent` must reject the stolen manager even at the replacement's address. The stolen unlock key
+    must not open a copy of the replacement's store.
+    """
     stolen, new = cluster.managers
     new.stop()
     stolen.argv = [word.replace(stolen.api, new.api) for word in stolen.argv]

@@ -85,7 +85,10 @@ def installed() -> Iterator[Machine]:
 
 @pytest.fixture
 def machine(installed: Machine) -> Iterator[Machine]:
-    """The shared machine, with a fresh secret `db` and a service `web` that uses it."""
+    """The machine with Strongroom installed that this module's tests share.
+
+    Each test gets a new secret `db`, and a new service `web` that uses it.
+    """
     installed.ok("strongroom secret create db && strongroom service create web --secret db", b"one")
     yield installed
     installed.run("strongroom service rm web && strongroom secret rm db")
@@ -269,7 +272,9 @@ def restart_later(machine: Machine, days: int) -> str:
 @pytest.mark.needs_root
 @pytest.mark.long
 def test_documented_steps_renew_expired_operator_and_node_certificates() -> None:
-    """The test uses a separate cluster, because faking the date slows every process down."""
+    """The test makes the certificates expire by faking the date. That slows every process down, so
+    it starts its own cluster instead of using the module's shared one.
+    """
     down, expired = "node-down", "certificate-expired"
     require_faketime()
     with run_single_machine() as machine:

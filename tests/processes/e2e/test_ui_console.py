@@ -50,8 +50,10 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def crawl(page: Browser) -> dict[str, str]:
-    """Follow all links from `/`; return the HTML by URL. URLs that differ only in query values are
-    visited once."""
+    """Follow all links in the web UI, starting at `/`, and return each page's HTML by URL.
+
+    If several URLs differ only in the values of their query parameters, only one is visited.
+    """
     pages: dict[str, str] = {}
     waiting, kinds = ["/"], set()
     while waiting:

@@ -50,7 +50,10 @@ def find_files_with_canary(*directories: Path) -> list[Path]:
 
 
 def assert_usable(person: BrowserUser) -> None:
-    """Assert that the page is accessible, does not echo the secret, and fits a phone's screen."""
+    """Assert that the browser's current page passes the accessibility checks and fits a phone.
+
+    Also assert that its HTML does not contain the secret value that the tests enter into forms.
+    """
     assert person.tab.find_accessibility_violations() == []
     assert CANARY not in person.tab.evaluate("document.documentElement.outerHTML")
     person.tab.take_screenshot(375)

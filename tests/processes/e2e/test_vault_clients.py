@@ -150,7 +150,10 @@ def _build_process(cluster, agent: AgentProcess, service, *command):
 
 
 def _build_runner(cluster, agent, service):
-    """Return a function that runs a command as the service and returns its code and output."""
+    """Return a function that runs a command as `service` on the node of `agent`.
+
+    That function returns the command's exit code and output.
+    """
 
     def run(*command):
         process = _build_process(cluster, agent, service, *command)

@@ -19,8 +19,11 @@ def _mount_volume(path: Path, options: str = "noswap,size=1m,nr_inodes=256") -> 
 
 
 def _start_unprivileged_agent(cluster: RunningCluster, given_root: Path) -> AgentProcess:
-    """Start an agent without capabilities that writes to pre-mounted volumes, as in the compose
-    lab."""
+    """Start and return an agent that has no Linux capabilities, and so cannot mount anything.
+
+    It writes secret files to volumes that are already mounted under `given_root`, as the agents in
+    the Docker Compose lab do.
+    """
     agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
     cluster.agents.append(agent)
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -67,7 +70,9 @@ def test_unprivileged_agent_writes_secrets_to_a_premounted_tmpfs_but_not_to_a_di
 
 
 def test_rapid_rotations_of_a_large_secret_do_not_fill_the_tmpfs() -> None:
-    """The agent keeps replaced files for slow readers, but must drop them when space runs out."""
+    """After a rotation, the agent keeps the old files for a while, because a program may still be
+    reading them. It must delete them early when space runs out, or the next rotation would fail.
+    """
     with running_cluster(agents=1) as cluster:
         (agent,) = cluster.agents
         cluster.create_secret("large", b"0" * 511_999)

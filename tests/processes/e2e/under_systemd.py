@@ -58,7 +58,7 @@ def systemd(base: Path) -> Iterator[UserSystemd]:
 
 
 def write_manager_settings(base: Path) -> Path:
-    """Write a manager's settings, and return the file."""
+    """Write a `manager.toml` that uses free ports and directories under `base`; return its path."""
     api, join, peer = find_free_ports(3)
     for name in ("data", "sockets"):
         (base / name).mkdir(mode=0o700)
@@ -75,8 +75,11 @@ def write_manager_settings(base: Path) -> Path:
 
 
 def check_cluster_under_units(systemd: UserSystemd) -> None:
-    """Check `init` on etcd, a join, a delivery, a rotation and both daemons' restarts under
-    systemd."""
+    """Run a manager and an agent under Strongroom's systemd units, and check that they work.
+
+    The check initialises a cluster on etcd, joins a node, delivers and rotates a secret, and
+    restarts both daemons.
+    """
     base = systemd.base
     shell = CommandLine(base / "shell")
     file, socket = write_manager_settings(base), f"{base}/sockets/admin.sock"
@@ -124,9 +127,11 @@ def check_cluster_under_units(systemd: UserSystemd) -> None:
 
 
 def check_documented_service_unit(systemd: UserSystemd) -> None:
-    """Check that stopping the manual's example unit sends one SIGTERM and counts as a success.
+    """Run a program under the example systemd unit from the manual, and check that it stops
+    cleanly.
 
-    The program must also be able to copy its secret to the tmpfs that the manual recommends.
+    The program must receive exactly one SIGTERM, and systemd must report success. The program must
+    also be able to copy its secret to a `TemporaryFileSystem=` mount, as the manual recommends.
     """
     manual = UNITS.parents[1] / "docs" / "how-to"
     page = (manual / "install.md").read_text()
@@ -154,7 +159,11 @@ def check_documented_service_unit(systemd: UserSystemd) -> None:
 
 
 def check_delivery(systemd: UserSystemd, shell: CommandLine) -> None:
-    """Check a delivery, an on-change command, and a rotation after a restart of the agent."""
+    """Check that an agent that runs under systemd delivers a secret to a service.
+
+    Rotating the secret must run the service's on-change command. Another rotation must reach the
+    service after the agent has restarted.
+    """
     seen = systemd.base / "seen"
     seen.touch()
     seen.chmod(0o666)

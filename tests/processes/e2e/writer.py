@@ -9,7 +9,10 @@ from tests.harness.clusters.running import RunningCluster
 
 @dataclass
 class Writer:
-    """Creates secrets one after another, from a thread, and remembers what was acknowledged."""
+    """A context manager that keeps creating secrets from a background thread.
+
+    It records the names of the secrets that were created, and the responses to failed requests.
+    """
 
     cluster: RunningCluster
     acknowledged: list[str] = field(default_factory=list)

@@ -14,9 +14,8 @@ def restart_manager(owner):
 
 
 def test_installed_cluster_rotates_secrets_after_a_systemd_unit_upgrade_and_a_restart():
-    """The cluster starts under the systemd unit of release 0.4.0, which `setup` then replaces.
-
-    etcd and a rotation hook must work under that old unit too.
+    """The manager first runs under the systemd unit file of release 0.4.0, where etcd and rotation
+    hooks must also work. `strongroom setup` then replaces that file with the current one.
     """
 
     def renew_unit(owner):

@@ -73,7 +73,10 @@ def _get_releases(item: pytest.Item) -> set[Release]:
 
 
 def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) -> bool:
-    """Return whether a selected test is likely to need these manager and CLI releases."""
+    """Return whether any test in `items` is likely to need a cluster with these two releases.
+
+    `manager` is the release of the manager, and `commands` is the release of the CLI and agent.
+    """
     return any(
         {manager, commands} <= _get_releases(item) | {NEW}
         and (manager is commands or "manager" in item.fixturenames)

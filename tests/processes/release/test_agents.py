@@ -27,7 +27,10 @@ UID = 23_201
 def test_secret_is_delivered_and_rotated_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    """The test also covers `exec`, `ls`, `get`, the on-change command and a manager's restart."""
+    """During an upgrade, an agent and its manager may run different releases. The agent's `exec`,
+    `ls` and `get` commands and a service's on-change command must still work, and rotations must
+    arrive after the manager restarts.
+    """
     site, _ = filled_cluster(manager, agent)
     admin, (node,) = site.admin, site.cluster.agents
     note = _create_shared_directory(site.cluster.base / "noted") / "note"
@@ -80,7 +83,7 @@ def _build_zipapp(site: ReleaseCluster, release: Release) -> Path:
 
 
 def _run_as_service(node: AgentProcess, *words: str) -> bytes:
-    """Run a program as the service and return what it printed."""
+    """Run a command on `node` as the service named `served`, and return its standard output."""
     done = subprocess.run(
         [node.argv[0], "exec", "--service", "served", "--run-dir", str(node.run_dir), "--", *words],
         capture_output=True, env=node.env, timeout=60, check=False,
@@ -119,7 +122,9 @@ def test_node_and_signed_image_restrictions_on_secrets_are_enforced_across_relea
 def test_rotation_restarts_a_program_with_the_new_secret_value_in_its_environment(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    """A manager and CLI of another release must understand the agent's report of the restart."""
+    """The agent reports to the manager that it has restarted the program. If the two run different
+    releases, that report must still be understood, or `service ps` would keep showing an error.
+    """
     site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     assert node.read("account", "account.conf") == b"YWRh"

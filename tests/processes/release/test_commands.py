@@ -46,7 +46,10 @@ def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
 def test_compatibility_script_for_0_2_0_has_no_unintended_command_failures(
     filled_cluster: ClusterFactory,
 ):
-    """A typo in the script would fail alike on all releases, so comparing them would miss it."""
+    """The compatibility tests run one script of CLI commands on several releases, and compare the
+    results. A mistyped command would fail in the same way on every release, so those tests would
+    pass without checking it.
+    """
     _, expected = filled_cluster(V2, V2)
     refused = [result for result in expected[len(read_story(V1)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
@@ -115,7 +118,11 @@ def test_compatibility_script_for_0_7_0_has_no_unintended_command_failures(
 
 
 def _list_breaking_changes(expected: LineResult, actual: LineResult) -> list[str]:
-    """List the differences between two results of a command that would break a script."""
+    """Compare the results of one CLI command on two releases, and list the incompatibilities.
+
+    Only changes that would break a user's script count: those in the exit code or in
+    machine-readable output.
+    """
     if expected.code != actual.code:
         return [f"{actual.line}: exit {actual.code} and not {expected.code}: {actual.stderr}"]
     return [
@@ -127,7 +134,10 @@ def _list_breaking_changes(expected: LineResult, actual: LineResult) -> list[str
 
 
 def _parse_output(result: LineResult) -> Any:
-    """Return a command's machine-readable output (JSON, JSON lines or bare text), or None."""
+    """Return a command's output if it is meant for scripts, or None if it is meant for people.
+
+    JSON and JSON lines are parsed. The output of `-q` and `--content` is returned as text.
+    """
     text = mask_cluster_specifics(result.stdout)
     typed = re.sub(r"\$\(.*?\)", "", result.line).split()
     if "json" in typed:

@@ -28,7 +28,9 @@ pytestmark = pytest.mark.needs_root
 def test_upgrade_keeps_all_data_of_sqlite_store(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
-    """The test also checks that `upgrade finish` locks out releases with an older store format."""
+    """After the upgrade, the test runs `strongroom upgrade finish`. If that changes the store's
+    data format, the earlier release must no longer be able to use the store.
+    """
     site, _ = filled_cluster(earlier, earlier)
     stories = list_releases_up_to(earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
@@ -90,8 +92,8 @@ def _finish_and_shut_out(site: ReleaseCluster, earlier: Release) -> None:
 def test_downgrade_keeps_all_data_if_the_upgrade_was_not_finalised(
     filled_cluster: ClusterFactory, earlier: Release
 ) -> None:
-    """A rotation also survives an upgrade or downgrade: the old credential is still revoked on
-    time.
+    """The data includes rotations in progress. If one release rotates a password and the manager
+    then switches to the other release, the old password must still be revoked when it is due.
     """
     site, _ = filled_cluster(NEW, earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents

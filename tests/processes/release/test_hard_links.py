@@ -40,7 +40,11 @@ def start_reader(stack, node, service, *flags):
 
 
 def convert_files(node):
-    """Run the manual's downgrade command in a mount namespace with only this node's mounts."""
+    """Convert the secret files on `node` for an older agent, with the command from the manual.
+
+    That command affects every Strongroom mount that it sees, so it runs in a mount namespace
+    without the mounts of other nodes.
+    """
     (command,) = [line for line in read_page_commands("upgrade#go-back") if "/proc/mounts" in line]
     others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
     script = f"{others} | xargs -r umount -l; {command}"
@@ -63,16 +67,18 @@ def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
         file = node.mount("signalled") / "db"
 
         def start_agent(release):
-            """Start the node's agent from `release`, and wait until it has delivered a secret."""
+            """Start the agent with the code of `release`, and wait until it delivers a secret."""
             switch_release(node, release)
             node.start()
             wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
             admin.ok("service", "create", f"after-{release.name[0]}", "--secret", "key")
 
         def rotate(value, count):
-            """Rotate the secret `db` to `value`, and wait until both test programs have read it.
+            """Rotate the secret `db` to `value`, and wait until the two programs that use it have
+            read it.
 
-            By then, one program must have had `count` signals, and the other `count` restarts.
+            One program is signalled at each rotation, and the other is restarted. Assert that each
+            of these has happened `count` times in total.
             """
             cluster.ok("POST", "/v1/secrets/db/versions", value.encode())
             for reader in (signalled, restarted):

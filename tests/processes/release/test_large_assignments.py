@@ -41,7 +41,9 @@ def test_agent_0_2_0_gets_all_its_secret_files_even_if_their_list_exceeds_one_me
     ids=str,
 )
 def test_large_values_are_delivered_again_after_node_reboot(manager, release) -> None:
-    """One service's secrets are too large for its tmpfs; other services must still get theirs."""
+    """After a reboot, a node must fetch the secrets of all its services at once. One service in
+    this test has more data than fits in its tmpfs, and its failure must not block the others.
+    """
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, manager, manager)
         agent = site.add_agent(release)

@@ -102,7 +102,10 @@ class Nodes:
         site.cluster.create_service("kept", 23_302, *VALUES, **EVERYWHERE)
 
     def run(self, release, *command, service="web"):
-        """Run a program as a service under a release's agent; return the lines that it printed."""
+        """Run `command` as `service` on a node whose agent runs `release`.
+
+        Return the lines that the command printed.
+        """
         if release not in self.agents:
             self.agents[release] = self.site.add_agent(release, f"n{len(self.agents) + 1}")
         agent = self.agents[release]
@@ -117,7 +120,10 @@ class Nodes:
         return done.stdout.splitlines()
 
     def check(self, release, program, headers=(), service="web"):
-        """Assert that `program` reads all values under the release's agent and the current one."""
+        """Assert that the Python source `program` can read every test secret from an agent.
+
+        The program runs twice: with the agent of `release`, and with the current agent.
+        """
         command = (PYTHON, "-I", "-c", PRELUDE + program, json.dumps(dict(headers)))
         for agent in (release, NEW):
             assert sorted(self.run(agent, *command, service=service)) == EXPECTED, agent.name
@@ -131,7 +137,10 @@ def nodes():
 
 @pytest.fixture(scope="module")
 def hvac(nodes):
-    """Python source that defines `read(name)` with a copy of hvac that services can import."""
+    """Python source code for a function `read(name)` that reads a secret with hvac, a Vault client.
+
+    The code imports hvac from a copy that a service's uid is allowed to read.
+    """
     packages = next(REPOSITORY.glob("build/peers-venv/lib/python*/site-packages"), None)
     if packages is None:
         pytest.fail("hvac is not set up; run `tools/setup_peers.sh clients`")

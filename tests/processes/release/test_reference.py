@@ -41,9 +41,10 @@ def test_no_flag_field_or_setting_became_required_since_0_1_0(page: str) -> None
 
 @pytest.fixture(scope="module", params=RELEASED[1:], ids=str)
 def offered(request: pytest.FixtureRequest) -> dict[str, dict[InterfaceItem, bool]]:
-    """The flags, routes, settings and error codes of one release, grouped by reference page.
+    """The flags, API routes, settings and error codes that one published release offers.
 
-    Each item also says whether it is required.
+    The result maps each page of the reference manual to its items, and each item to whether users
+    are required to supply it.
     """
     release = request.param
     module = "tests.release" if release in list_releases_up_to(V5) else "tests.harness.release"
@@ -89,7 +90,10 @@ def test_stored_openapi_copy_matches_latest_release() -> None:
 
 
 def _parse_reference(page: str, word: str = "") -> Iterator[InterfaceItem]:
-    """Yield the items of a reference page of 0.1.0, from the table rows that contain `word`."""
+    """Yield the flags, routes, settings or error codes on `page` of the 0.1.0 reference manual.
+
+    If `word` is given, only the table rows that contain it are read.
+    """
     heading = ""
     for line in (V1.source / "docs" / "reference" / page).read_text().splitlines():
         if line.startswith("## "):
@@ -105,7 +109,10 @@ def _parse_reference(page: str, word: str = "") -> Iterator[InterfaceItem]:
 
 
 def _parse_flags(place: str, text: str) -> Iterator[InterfaceItem]:
-    """Yield each flag in a table row, alone and with each of its allowed values."""
+    """Yield the flags of the command `place` that appear in `text`, a cell of the CLI reference.
+
+    For `--flag {a,b}`, the results are `--flag`, `--flag a` and `--flag b`.
+    """
     flags, _, choices = text.partition(" {")
     for flag in re.findall(r"(?<![\w-])--?[a-z][a-z-]*", flags):
         yield InterfaceItem(place, flag)

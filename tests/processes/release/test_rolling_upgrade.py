@@ -34,7 +34,7 @@ def earlier(request: pytest.FixtureRequest) -> Release:
 
 @pytest.fixture(scope="module")
 def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[ReleaseCluster]:
-    """A cluster with sample data, and one manager and one agent of the earlier release."""
+    """An etcd cluster with sample data, whose manager and agent run the release `earlier`."""
     site, _ = filled_cluster(earlier, earlier, "etcd")
     if earlier is not V1:  # The first story was not typed here.
         site.cluster.create_secret("db-password", b"first")
@@ -130,9 +130,10 @@ def test_downgraded_manager_refuses_store_with_newer_format(
 
 
 def _use_format_2(site: ReleaseCluster, earlier: Release, stage: str) -> None:
-    """Create teams, templates and keys through one manager, and check that all managers agree.
+    """Use the features that need version 2 of the store's data format, such as teams and templates.
 
-    These features need version 2 of the store's data format.
+    All changes go through the first manager. Assert that every manager then returns the same team,
+    template and service.
     """
     admin, cluster = site.admin, site.cluster
     first, (agent,) = cluster.managers[0], cluster.agents

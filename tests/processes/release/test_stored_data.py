@@ -42,9 +42,8 @@ def test_manager_can_read_and_write_the_data_directory_of_an_earlier_release(ver
 
 
 def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
-    """Release 0.1.0 did not store the public half of the unlock key.
-
-    The current manager must therefore derive that half when it is unlocked.
+    """An unlock key is a key pair, and the cluster needs its public half to manage it. Release
+    0.1.0 did not store that half, so the current manager must derive it when it is unlocked.
     """
     version = "data_dir_v0_1_0"
     known = load_known_contents(version)
@@ -71,7 +70,11 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
 
 
 def _renew_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
-    """Get a new admin certificate through the admin socket; the test data has no admin key."""
+    """Get a new admin certificate through the manager's admin socket, and make `cluster` use it.
+
+    This is needed because the saved data directories of old releases include no admin's private
+    key.
+    """
     key = new_key()
     csr = base64.b64encode(make_csr(key)).decode()
     reply = manager.admin("POST", "/admin/operator-renew", {"name": "ada", "csr": csr})

@@ -20,7 +20,9 @@ def test_cluster_runs_under_systemd_units_of_earlier_release(systemd, release, m
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
 def test_setup_does_not_mistake_systemd_units_of_earlier_releases_for_user_edits(release):
-    """`setup` has no record of units installed by hand, so it must recognise their content."""
+    """If a user copied an earlier release's unit file by hand, `strongroom setup` has no record of
+    it. It must recognise the file by its content, or it would treat the file as edited.
+    """
     shipped = {path.name: path for path in (release.source / "packaging/systemd").iterdir()}
     for name in shipped.keys() & {units.MANAGER, units.AGENT, units.DOCKER_SOCKET}:
         is_current = shipped[name].read_bytes() == (under_systemd.UNITS / name).read_bytes()

@@ -165,7 +165,9 @@ async def test_node_with_expired_certificate_rejoins_using_its_old_key(
 async def test_removed_node_wipes_its_secrets_even_if_its_certificate_has_expired(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """The node was offline for longer than its certificate lasts, as a stolen machine might be."""
+    """A stolen machine may stay offline until its certificate expires. When it reconnects, it must
+    still learn that it was removed from the cluster, or it would keep its secrets.
+    """
     clock = ManualClock(Clock().now())
     enrol_agent(config, manager)
     async with run_agent(config, clock):

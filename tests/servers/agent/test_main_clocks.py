@@ -49,7 +49,11 @@ async def managers():
 
 
 async def connect(identity, directory, clock, attempts=1):
-    """Try to connect to a manager, and return the last event and the `ManagerConnections`."""
+    """Try `attempts` times to connect to a manager as the node with `identity`.
+
+    Return the event that reports the outcome of the last attempt, and the `ManagerConnections`
+    object that made the attempts.
+    """
     async with asyncio.TaskGroup() as group:
         connections = ManagerConnections(
             identity, DataDirectory(directory), (), clock, Entropy(), group, print
@@ -145,7 +149,10 @@ async def test_node_logs_its_certificate_dates_when_a_manager_with_a_slow_clock_
 
 
 class ManagerWeeksAhead(TlsPeer):
-    """A manager whose clock is so far ahead that it refuses to renew any expired certificate."""
+    """A fake manager that refuses every certificate renewal as "too old".
+
+    A real manager does that if its clock is weeks ahead.
+    """
 
     async def handle_http(self, reader, writer):
         await reader.readuntil(b"}")

@@ -34,7 +34,10 @@ def run_dir() -> Iterator[Path]:
 
 
 async def try_exec(run_dir: Path, name: str = "red", wait: str = "0") -> str:
-    """Run a program under `exec`; return its listing of the secret files, or the error message."""
+    """Run `ls /run/secrets` as the service `name`, under `strongroom-agent exec`.
+
+    Return the listing, or the error message if the secrets do not arrive within `wait` seconds.
+    """
     flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", wait)
     done = await wait_for_exit(
         await start_agent_command("exec", *flags, "--", "ls", "/run/secrets")
@@ -118,7 +121,10 @@ async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run
 
 
 async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
-    """Start `ls` through when_ready.sh, and return once the script prints that it is waiting."""
+    """Start `when_ready.sh`, so that it waits for `file` and then lists the directory `volume`.
+
+    Return the process as soon as it prints that it is waiting.
+    """
     pipe = subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         "sh", WHEN_READY, file, "ls", volume, stdin=pipe, stdout=pipe, stderr=pipe

@@ -46,7 +46,7 @@ def config(tmp_path: Path, monkeypatch) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 def log() -> Iterator[Path]:
-    """A shared file in which the test's programs record their starts and signals."""
+    """A file to which test programs append a line whenever they start or get a signal."""
     with reachable_directory() as directory:
         file = directory / "log"
         file.touch()
@@ -94,7 +94,11 @@ async def run_process(command: list[str | Path], stop_signal: int) -> AsyncItera
 
 
 async def start_programs(stack: AsyncExitStack, config: AgentConfig, log: Path) -> list[Path]:
-    """Start two programs under `exec` and two containers; return the containers' volumes."""
+    """Start two programs under `strongroom-agent exec`, and two simulated containers.
+
+    In each pair, one is signalled when a secret changes, and the other is restarted. Return the
+    paths of the containers' volumes.
+    """
     for name, flags in {"red": [], "blue": ["--restart-on-change"]}.items():
         command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", name]
         command += ["--run-dir", config.run_dir, *flags, "--", "sh", "-c", PROGRAM, log, name]
@@ -130,5 +134,8 @@ async def test_touching_changed_files_again_triggers_no_second_signal_or_command
 
 
 def was_reminded(mount: Path) -> bool:
-    """Return whether the agent touched the secret file `a` at least a second after writing it."""
+    """Return whether the agent touched the secret file `a` at least a second after writing it.
+
+    The agent does that to alert file watchers that missed the original change.
+    """
     return (mount / "a").stat().st_ctime >= (mount / "..data").stat().st_mtime + 1

@@ -59,7 +59,7 @@ async def commit(
 
 
 async def read_existing(engine: Engine, key: bytes) -> Entry:
-    """Return a key's entry or fail the test."""
+    """Read and return the entry stored under `key`. Fail the test if the key does not exist."""
     entry = await engine.read(key)
     assert entry is not None
     return entry
@@ -72,7 +72,10 @@ async def read_batches(stream: AsyncIterator[WatchBatch], count: int) -> list[Wa
 
 
 async def increment(engine: Engine, key: bytes) -> int:
-    """Increment a counter by compare-and-set, with retries; return the revision."""
+    """Add 1 to the number stored under `key`, and return the store revision of that write.
+
+    The write is a compare-and-set, which is retried until it succeeds.
+    """
     while True:
         found = await engine.read(key)
         compare = Absent(key) if found is None else Unchanged(key, found.mod_revision)
@@ -84,7 +87,10 @@ async def increment(engine: Engine, key: bytes) -> int:
 
 
 async def _fill_quota(engine: Engine, key: bytes) -> bytes:
-    """Overwrite a key until the quota is reached; return the last acknowledged value."""
+    """Overwrite `key` with large values until the storage engine reports that it is full.
+
+    Return the last value that was written successfully.
+    """
     acknowledged = b""
     for number in range(200):
         value = bytes([number]) * 500_000

@@ -217,7 +217,9 @@ async def test_failed_compare_and_set_never_returns_a_value_written_after_the_co
 
 
 def test_failure_branch_of_etcd_transaction_has_one_read_however_many_keys_are_compared() -> None:
-    """Extra reads would be costly: every etcd member stores and parses the rarely used branch."""
+    """An etcd transaction lists operations to run if its comparisons fail. Every etcd member stores
+    and parses that list even when they succeed, so one read per key would slow down all writes.
+    """
     compares = [Absent(b"%d" % number) for number in range(40)]
     message = build_transaction(new_request_id(), compares, [Put(b"k", b"v")], lease=0)
     assert len(message.compare) == 41

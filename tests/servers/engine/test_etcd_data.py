@@ -70,7 +70,9 @@ def test_damaged_database_yields_no_version_and_no_error(tmp_path: Path, content
 
 
 async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: Path) -> None:
-    """A package upgrade replaces the etcd binary while the manager runs, and then etcd crashes."""
+    """A package upgrade can replace the etcd binary while the manager runs. If etcd then crashed
+    and was restarted unchecked, an incompatible version could modify its data.
+    """
     program = tmp_path / "etcd"
     program.symlink_to(require_etcd_version("3.4"))
     async with etcd_cluster(tmp_path, program=program) as (member,):

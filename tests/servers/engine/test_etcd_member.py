@@ -214,8 +214,9 @@ async def test_crashed_member_is_not_restarted_while_its_wal_is_missing(
 async def test_etcd_that_crashes_right_after_starting_is_not_restarted_if_its_wal_is_missing(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The manager polls for etcd's write-ahead log (WAL). It must notice the loss of that log even
-    if no poll has seen the log yet.
+    """Restarted without its write-ahead log (WAL), etcd would forget writes that it had
+    acknowledged. The manager polls to learn that a WAL was created, so it could mistake an etcd
+    that crashed before the first poll for a new one that never had a WAL.
     """
     await member.member.stop()
     shutil.rmtree(member.member.settings.data_dir)
@@ -331,7 +332,9 @@ def _is_running(pid: int) -> bool:
 
 
 async def test_etcd_log_is_rotated_while_member_runs(member: RunningMember) -> None:
-    """The log is stored in memory, and on a slow disk etcd may log a line for each request."""
+    """On a slow disk, etcd may log a line for each request. Its log file is kept in memory, so
+    without rotation it could use up the machine's memory.
+    """
     output = member.member.settings.log_path
     earlier = output.with_suffix(".log.1")
     with output.open("ab") as appended:
@@ -359,7 +362,9 @@ def test_etcd_unsupported_arch_variable_is_set_only_on_arm() -> None:
 def test_etcd_collects_garbage_less_often_when_much_memory_is_available(
     tmp_path: Path, group: str, limit: str
 ) -> None:
-    """Available memory means the machine's memory, or the cgroup limit if that is lower."""
+    """The manager chooses etcd's `GOGC` setting from the machine's memory, or from the cgroup limit
+    if that is lower. Ignoring the limit could make etcd run out of memory in a small container.
+    """
     machine = usable_memory(tmp_path)  # a kernel without control groups
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text(f"9:name=systemd:/\n{group}\n")
@@ -374,7 +379,9 @@ def test_etcd_collects_garbage_less_often_when_much_memory_is_available(
 
 
 def test_etcd_process_cannot_dump_core() -> None:
-    """The kernel pipes a dump to a crash handler unless the size limit is exactly 1 (core(5))."""
+    """A core dump would write etcd's memory to disk. The core size limit must be exactly 1, because
+    with a limit of 0 the kernel still pipes dumps to a crash handler (see core(5)).
+    """
     command = [sys.executable, "-I", "-S", launcher, str(os.getpid()), "/bin/cat"]
     done = subprocess.run([*command, "/proc/self/limits"], capture_output=True, check=True)
     (limit,) = re.findall(rb"Max core file size +(\S+) +(\S+)", done.stdout)

@@ -106,7 +106,9 @@ async def test_listing_that_starts_beyond_the_last_key_of_a_prefix_is_empty(
 async def test_number_of_keys_requested_from_etcd_grows_at_most_tenfold_per_request(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Large values may follow small ones, so asking for too many keys could overflow a response."""
+    """When listing keys, the manager sizes each request by the values that it has seen so far.
+    Large values may follow small ones, so unlimited growth could produce an oversized response.
+    """
     small = [PREFIX + b"a%04d" % number for number in range(100)]
     large = [PREFIX + b"b%04d" % number for number in range(60)]
     await commit(engine, *(Put(key, b"") for key in small))

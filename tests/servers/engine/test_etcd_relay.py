@@ -62,9 +62,10 @@ async def start(tmp_path_factory):
 
 
 async def fetch_names(settings, address, *, has_certificate=True):
-    """Query etcd at `address` through the local proxy, and return the member names it reports.
+    """Ask the etcd at `address` for the names of its cluster's members, and return them.
 
-    The list is empty if the proxy refuses the connection.
+    The request goes through the HTTPS proxy of the etcd member that `settings` describes. The list
+    is empty if the connection fails.
     """
     context = ssl.create_default_context(cafile=settings.peer_ca_pem)
     if has_certificate:

@@ -13,7 +13,11 @@ TIMEOUT_S = 60
 
 
 class LosingChannel:
-    """A channel to a real etcd that drops the requests under test, and counts Raft term polls."""
+    """Wraps a connection to a real etcd, and simulates lost requests.
+
+    Requests sent with `begin` never reach etcd. Status requests sent with `ask` do, and the Raft
+    term of each response is added to the queue `polls`.
+    """
 
     def __init__(self, channel):
         self._channel = channel

@@ -159,7 +159,9 @@ async def test_reading_tombstone_record_from_a_non_sqlite_file_raises_integrity_
 async def test_store_is_writable_again_after_another_program_unlocks_it(
     engine: SqliteEngine, path: Path, clock: ManualClock
 ) -> None:
-    """A backup script or a manual `sqlite3` session can hold the lock beyond the busy timeout."""
+    """A backup script or a `sqlite3` session can lock the database for longer than the manager
+    waits. Writes fail during that time, but must work again afterwards without a restart.
+    """
     duty = await engine.campaign("placement", "m1", 10)
     engine._file._writer.execute("PRAGMA busy_timeout = 50")
     refused = new_request_id()
@@ -332,7 +334,7 @@ async def test_leadership_can_be_acquired_again_after_a_full_disk_made_resigning
 
 @contextlib.contextmanager
 def mount_small_disk(directory: Path) -> Iterator[Path]:
-    """Mount a disk of 2 MB."""
+    """Mount a 2 MB tmpfs at `directory` during the block, to simulate a small disk."""
     directory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", str(directory)], check=True)
     try:
@@ -342,7 +344,7 @@ def mount_small_disk(directory: Path) -> Iterator[Path]:
 
 
 async def _fill_disk(engine: SqliteEngine) -> int:
-    """Write numbered keys until the disk is full; return the last acknowledged number."""
+    """Write numbered keys until the disk is full; return the number of the last key written."""
     for number in range(10_000):
         try:
             await commit(engine, Put(b"%08d" % number, b"v" * 9_000))

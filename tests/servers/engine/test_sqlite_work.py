@@ -14,7 +14,10 @@ _GRAIN = 20
 
 
 class CountedFile:
-    """A store file that counts the SQLite virtual machine steps of its reads."""
+    """A SQLite store with sample records, for measuring the cost of reads without a clock.
+
+    The cost is the number of instructions that SQLite's virtual machine executes.
+    """
 
     def __init__(self, path: Path, records: int) -> None:
         self.file = SqliteFile(path, quota_bytes=1 << 30, opened_s=0.0)
@@ -32,14 +35,14 @@ class CountedFile:
         return 0
 
     def count_watch_steps(self) -> int:
-        """Return how many SQLite steps a watch needs to read the newest revision."""
+        """Return how many SQLite VM instructions it takes to read the last commit's changes."""
         self._calls = 0
         batches, _ = self.file.changes(b"", self.file.revision)
         assert [len(batch.changes) for batch in batches] == [100]
         return self._calls * _GRAIN
 
     def count_listing_steps(self) -> int:
-        """Return how many SQLite steps it takes to list all keys, page by page."""
+        """Return how many SQLite VM instructions it takes to list all keys, page by page."""
         self._calls = 0
         after, seen = None, 0
         while True:

@@ -58,7 +58,9 @@ IN_USER_NAMESPACE = ("unshare", "--user", "--map-root-user", "--mount")
 async def test_agent_refuses_kernel_without_mount_setattr_and_suggests_premounted_volumes(
     tmp_path: Path, entropy: SeededEntropy
 ) -> None:
-    """On Linux 5.2 to 5.11, the agent can create a tmpfs but cannot attach it for a service."""
+    """Linux before 5.12 lacks `mount_setattr`, so the agent could create a tmpfs but not give it to
+    a service. The agent must say so at startup, instead of failing later with an obscure error.
+    """
     require_mounting()
     data = ("--data-dir", str(tmp_path / "data"))
     async with serve_peer(TlsPeer()) as manager:
@@ -75,7 +77,9 @@ async def test_agent_refuses_kernel_without_mount_setattr_and_suggests_premounte
 
 
 def test_doctor_accepts_kernel_built_without_swap_and_core_dumps(tmp_path: Path) -> None:
-    """Some kernels, such as gVisor, have no /proc/swaps or /proc/sys/kernel/core_pattern."""
+    """Some kernels, such as gVisor, have no /proc/swaps or /proc/sys/kernel/core_pattern. The
+    `doctor` command must report that as secure, instead of failing on the missing files.
+    """
     require_mounting()
     done = run_in_private_mounts(WITHOUT_SWAPS, str(tmp_path))
     lines = [line.split() for line in done.stdout.splitlines()]
@@ -85,7 +89,9 @@ def test_doctor_accepts_kernel_built_without_swap_and_core_dumps(tmp_path: Path)
 
 
 def test_host_security_checks_work_when_parent_process_is_outside_pid_namespace() -> None:
-    """Under `docker exec`, the parent is in another pid namespace, so its pid reads as 0."""
+    """Under `docker exec`, the parent process is in another pid namespace, so its pid reads as 0.
+    The checks must therefore not rely on finding the parent in /proc.
+    """
     script = (
         "from strongroom.cluster.features.doctor.machine import machine_checks;"
         "print(*(check.name for check in machine_checks()), sep=',')"
@@ -96,7 +102,9 @@ def test_host_security_checks_work_when_parent_process_is_outside_pid_namespace(
 
 
 def test_doctor_command_explains_why_noswap_mount_option_fails_in_user_namespace() -> None:
-    """In a rootless container, root has capabilities only within its own user namespace."""
+    """In a rootless container, root has capabilities only within its own user namespace, so the
+    kernel refuses a `noswap` tmpfs. `doctor` must give that lack of privilege as the reason.
+    """
     doctor = (*IN_USER_NAMESPACE, f"{SCRIPTS}/strongroom-agent", "doctor", "--format", "json")
     command = ["sh", "-c", 'ulimit -l 64; exec "$@"', "sh", *doctor]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -106,8 +114,10 @@ def test_doctor_command_explains_why_noswap_mount_option_fails_in_user_namespace
     assert "CAP_IPC_LOCK" not in found["memory lock"]["detail"]
 
 
-def test_mount_in_a_user_namespace_is_refused_with_the_kernels_reason(tmp_path: Path) -> None:
-    """The error must not advise a newer kernel, which would not help in a user namespace."""
+def test_error_for_refused_noswap_mount_in_user_namespace_quotes_the_kernel(tmp_path: Path) -> None:
+    """The kernel refuses a `noswap` tmpfs in a user namespace, so advice to upgrade the kernel
+    would not help. The error must advise turning swap off instead.
+    """
     swaps = tmp_path / "swaps"
     swaps.write_text("Filename Type Size Used Priority\n/swapfile file 1 0 -2\n")
     words = [*IN_USER_NAMESPACE, sys.executable, "-c", SWAP_ACTIVE, str(swaps), str(tmp_path)]

@@ -46,7 +46,10 @@ def token(manager: TlsPeer, entropy: SeededEntropy) -> str:
 
 @asynccontextmanager
 async def run_agent(data: Path, run_dir: Path) -> AsyncIterator[list[CommandResult]]:
-    """Run the agent's process during the block. The yielded list gets its result after it exits."""
+    """Run `strongroom-agent run` as a subprocess, and stop it with SIGTERM when the block ends.
+
+    Yield an empty list, to which the process's `CommandResult` is appended after it exits.
+    """
     process = await start_agent_command("run", "--data-dir", str(data), "--run-dir", str(run_dir))
     ended: list[CommandResult] = []
     try:

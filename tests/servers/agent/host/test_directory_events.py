@@ -61,7 +61,11 @@ async def run_traced_exec(node, *flags, prelude=""):
 
 
 async def becomes_idle(process, periods=40):
-    """Return whether `exec` goes a whole polling interval without checking its files."""
+    """Return whether a `strongroom-agent exec` process stops polling its secret files for changes.
+
+    The process logs each check to standard error. It counts as idle if one of the next `periods`
+    polling intervals has no check for changed or wiped files.
+    """
     await process.stderr.readuntil(b"MountWatch\n")
     for _ in range(periods):
         checks = await process.stderr.readuntil(b"MountWatch\n")

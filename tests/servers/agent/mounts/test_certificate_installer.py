@@ -38,7 +38,10 @@ LIFE_S = 3_600.0
 
 
 class CertifyingManager(TlsPeer):
-    """A fake manager that issues service certificates, or refuses with the code in `refuses`."""
+    """A fake manager that issues service certificates on request.
+
+    If a test sets the attribute `refuses` to an error code, it refuses requests with that code.
+    """
 
     refuses: str = ""
     request_count: int = 0
@@ -100,7 +103,7 @@ def read(config: AgentConfig, target: str) -> bytes | None:
 
 
 def find_last_result(manager: TlsPeer) -> wire.ServiceResult | None:
-    """Return the agent's latest acknowledged result for the service `red`."""
+    """Return the agent's latest report to `manager` on mounting the service `red`, or None."""
     for ack in reversed(manager.acks):
         for result in ack.services:
             if result.service_id == RED:
@@ -136,7 +139,9 @@ async def wait_for_mount(config: AgentConfig, manager: TlsPeer) -> None:
 async def test_secret_files_are_not_mounted_until_the_service_certificate_is_issued(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    """Also checks that the agent reports an error if its certificate requests keep failing."""
+    """Otherwise a program could start with its secrets but without its TLS files. If the manager
+    keeps refusing the certificate, the agent must report that as the service's error.
+    """
     manager.refuses = "conflict"
     async with run_agent(config, clock):
         await poll_until(lambda: manager.request_count == 1)
@@ -221,7 +226,9 @@ async def test_certificate_error_is_cleared_when_service_no_longer_requests_a_ce
 async def test_repeated_certificate_request_timeouts_are_reported_until_all_secrets_are_wiped(
     config: AgentConfig,
 ):
-    """A request that gets no response counts as a failure, like a refused request."""
+    """A certificate request that no manager responds to counts as a failure, like a refused one.
+    Once the node has wiped all its secrets, it needs no certificate, so the error must be cleared.
+    """
     table = MountTable(config)
     installer = CertificateInstaller("lab.example", table, lambda: 0.0, config.run_dir)
     installer.follow([build_red(("a", 1))], 0.0)

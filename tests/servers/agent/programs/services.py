@@ -75,7 +75,10 @@ def get_verdict(report: HealthReport) -> tuple[bool, str]:
 
 
 async def run_health_check(check: HealthCheck) -> tuple[bool, str]:
-    """Run one health check on a node that cannot run commands, and return (healthy, detail)."""
+    """Run `check` once, and return whether it passed and the message that explains the result.
+
+    Health checks that run a command are not supported.
+    """
     clock = ManualClock(datetime(2026, 1, 1, tzinfo=UTC))
     async with asyncio.TaskGroup() as group:
         checks = HealthChecks(None, Path, clock, group)

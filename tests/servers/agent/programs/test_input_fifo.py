@@ -40,7 +40,10 @@ def open_group_fifo(directory, mode, file_system="tmpfs"):
 
 
 def find_rights(fifo):
-    """Return the FIFO's access rights ("r", "w") for a member of its group and for a non-member."""
+    """Return the access to `fifo` of two users: one in the FIFO's group, and one outside it.
+
+    Each result contains "r" if the user may read, and "w" if the user may write.
+    """
     return [
         subprocess.check_output(
             ["/bin/sh", "-c", RIGHTS], stdin=fifo, user=uid, group=uid, extra_groups=[], cwd="/"

@@ -141,8 +141,8 @@ async def test_revoking_a_secrets_mount_empties_even_files_that_a_program_has_op
 
 
 async def test_program_is_stopped_when_the_secrets_mount_of_its_service_is_replaced(node: Node):
-    """Draining and reactivating a node creates a new mount, but programs still see the empty old
-    one.
+    """Draining and reactivating a node gives a service a new tmpfs. A running program sees only the
+    old, emptied tmpfs, so it would never get its secrets back unless it is started again.
     """
     process = await node.start_exec("red", "sh", "-c", "trap 'exit 0' TERM; echo ready; read x")
     assert process.stdout is not None
@@ -178,13 +178,17 @@ async def test_seccomp_filter_allows_threads_subprocesses_and_sockets(node: Node
     ],
 )
 async def test_exec_returns_exit_code_of_program(node: Node, command: tuple[str, ...], code: int):
-    """The codes for signals and failed starts are the same as in a shell or Docker."""
+    """If the program is killed by a signal or cannot be started, `exec` returns the same exit code
+    as a shell or Docker would.
+    """
     assert (await node.run_exec("red", *command)).code == code
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGINT])
 async def test_exec_forwards_signals_to_program(node: Node, number: signal.Signals) -> None:
-    """A signal travels through `exec` and the namespace's pid 1, which by default ignores most."""
+    """Between `exec` and the program is an init process, pid 1 of the program's pid namespace. A
+    pid 1 ignores most signals by default, so they would be lost unless it forwards them too.
+    """
     script = (
         "import signal, sys\n"
         "signal.pthread_sigmask(signal.SIG_BLOCK, [int(sys.argv[1])])\n"
@@ -218,7 +222,9 @@ async def test_program_not_found_error_shows_search_path_and_suggests_env_flag(n
 async def test_exec_error_says_which_directory_on_the_path_to_the_program_is_inaccessible(
     node: Node,
 ):
-    """The program is started by its path, by a symlink, as a script's interpreter, and via PATH."""
+    """A bare "Permission denied" would not tell the user what to fix. The directory must be named
+    whether the program is reached directly, through a symlink, through a `#!` line or through PATH.
+    """
     with reachable_directory() as directory:
         home, link, script = (directory / name for name in ("home", "link", "script"))
         python = home / "bin/python"
@@ -248,8 +254,8 @@ async def test_exec_error_says_which_directory_on_the_path_to_the_program_is_ina
 async def test_error_for_inaccessible_program_directory_suggests_running_as_its_non_root_owner(
     node: Node,
 ):
-    """No service may run as root, so if root owns the directory, the error says to move the
-    program.
+    """If the directory belongs to root, the error suggests moving the program instead, because no
+    service may run as root.
     """
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "./app")
     with reachable_directory() as directory:
@@ -345,7 +351,9 @@ async def test_program_can_open_stdout_and_stderr_by_path(node: Node) -> None:
 
 
 async def test_exec_warns_when_program_daemonizes(node: Node) -> None:
-    """Background processes are killed when `exec` exits, and only this warning explains why."""
+    """When a program forks into the background, `exec` exits and the background process is killed.
+    Without a warning, the daemon would vanish with no explanation.
+    """
     done = await node.run_exec("red", "sh", "-c", "sleep 60 </dev/null >/dev/null 2>&1 &")
     assert done.code == 0
     assert "run it in the foreground" in done.stderr
@@ -469,7 +477,9 @@ async def test_exec_fails_at_once_if_service_id_flag_does_not_match_the_named_se
 
 
 async def test_exec_retries_when_agent_is_busy(node: Node) -> None:
-    """The agent can be overloaded when all systemd units of a machine start at once."""
+    """The agent may refuse requests when all systemd units of a machine start at once. Without a
+    retry, some services would fail to start at boot.
+    """
     responses = iter([TooManyRequests(), TooManyRequests()])
     describe = node.describe
 
@@ -484,7 +494,9 @@ async def test_exec_retries_when_agent_is_busy(node: Node) -> None:
 
 @pytest.mark.threat("T-57")
 async def test_program_does_not_start_if_its_service_is_replaced_while_exec_is_starting(node: Node):
-    """There is a race between `exec` asking the agent for a service's paths and opening them."""
+    """`exec` first asks the agent for a service's directories, and then opens them. If another
+    service took over the name in between, the program would get that other service's secrets.
+    """
     responses = iter([node.ids["red"], "x" * 26])
     describe = node.describe
 

@@ -48,7 +48,10 @@ def list_sockets(node: Node, service: str = "red") -> list[Path]:
 
 
 async def fetch_lines(node: Node, after_s: float = 0.0) -> list[dict[str, Any]]:
-    """Return the log lines stored for the test service `red`, which must run just one program."""
+    """Return the stored log lines of the service `red` that are newer than the time `after_s`.
+
+    Exactly one program of that service must be running.
+    """
     (path,) = list_sockets(node)
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": False}
     return list(json.loads(await asyncio.to_thread(ask, path, fields)))
@@ -119,7 +122,9 @@ async def test_secret_values_are_redacted_in_stored_log(node: Node) -> None:
 
 @pytest.mark.threat("T-54")
 async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -> None:
-    """The program can still print a wiped secret, but redaction can no longer read its value."""
+    """Redaction reads the secret files to learn which values to hide. After they are wiped, the
+    program can still print a secret that it remembers, so storing its lines could leak that secret.
+    """
     process = await start_script(
         node, "v=$(cat /run/secrets/db); " + WAITS + "echo it is $v; read y"
     )
@@ -174,7 +179,9 @@ async def test_no_service_can_access_log_socket(node: Node) -> None:
 
 @pytest.mark.threat("T-54")
 async def test_new_service_with_same_name_gets_separate_log_directory(node: Node) -> None:
-    """Programs of a removed service may still run, and their logs may belong to another team."""
+    """Programs of a removed service may still be running. If a new service shared their log
+    directory, its team could read the logs of another team.
+    """
     process = await start_script(node, WAITS)
     (before,) = list_sockets(node)
     node.ids["red"] = "q" * 26
@@ -204,7 +211,9 @@ async def test_log_socket_is_not_named_after_pid(node: Node) -> None:
 
 
 def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """The agent deletes log sockets that refuse connections, even if they are just starting."""
+    """The agent treats a log socket that refuses connections as stale, and deletes it. A new socket
+    that was visible before `listen()` could be deleted by mistake.
+    """
     path = tmp_path / "logs/x/1.sock"
     named: list[bool] = []
     listen = socket.socket.listen
@@ -223,8 +232,9 @@ def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: p
 def test_log_socket_returns_enough_lines_to_fill_the_largest_message_to_a_manager(
     tmp_path: Path, text: str
 ):
-    """If a log socket returns less than fits in one message, the agent assumes that there are no
-    more lines. Any lines left out would then be skipped.
+    """The agent reads log lines from a program's socket, and forwards them to the manager in one
+    message. If they do not fill that message, the agent assumes that it has read all of them. So a
+    socket that returned too few lines would make the agent skip the rest.
     """
     made = Keeper(tmp_path / "1.sock", tmp_path, Clock())
     size = wire.LOG_BYTES // wire.LOG_LINES
@@ -265,7 +275,9 @@ async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
 async def test_output_written_by_signal_handler_passes_through(node: Node, number: signal.Signals):
-    """The logging process outlives the program, so output written during shutdown is not lost."""
+    """A program's output passes through a separate logging process. That process must outlive the
+    signal that stops the program, or the program's last messages would be lost.
+    """
     trap = f"trap 'echo bye; exit 3' {number.name.removeprefix('SIG')}; "
     script = trap + "echo ready; while :; do sleep 0.05; done"
     process = await start_script(node, script)
@@ -511,8 +523,8 @@ def test_redaction_patterns_are_cached_while_files_are_unchanged(tmp_path: Path)
 
 @pytest.mark.threat("T-54")
 def test_log_is_withheld_until_wiped_secret_files_are_delivered_again(tmp_path: Path) -> None:
-    """A program may still print a secret after its file was wiped, but redaction relies on that
-    file.
+    """Redaction reads the secret files to learn which values to hide. While a file is missing, the
+    program could print that secret, and it would be stored in the log unredacted.
     """
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1", tls=b"key of it")

@@ -64,8 +64,9 @@ def test_exec_exits_with_125_if_it_cannot_forward_all_output_of_the_program(
 def test_exec_exits_with_125_if_output_was_lost_in_an_earlier_run_of_a_restarted_program(
     tmp_path: Path,
 ):
-    """The program's last run succeeds, so `exec` must not treat the lost output as a crash and
-    start the program again.
+    """Exit code 125 tells the caller that `exec` could not write some of the program's output. Here
+    the program is restarted by a rotation and then succeeds. `exec` must still report the earlier
+    loss, and must not mistake it for a crash that calls for another restart.
     """
     script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
     with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:

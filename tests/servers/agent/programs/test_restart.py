@@ -20,7 +20,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def publish(mount, value):
-    """Publish `value` as the file `key`. `None` removes the file, as an expired lease does."""
+    """Write `value` to the secret file named `key` in the directory `mount`, as the agent would.
+
+    If `value` is None, remove the file, as the agent does when a secret expires.
+    """
     mount.mkdir(exist_ok=True)
     files = [PlainFile("key", SecretBytes(value), None, os.getegid(), 0o400)] if value else []
     with linux.opened(mount, os.O_RDONLY) as directory:
@@ -28,11 +31,12 @@ def publish(mount, value):
 
 
 def run_fake_program(mount, first_run, *later_codes, record=None, is_job=False):
-    """Run the loop of `exec --restart-on-change` with a fake program.
+    """Run the restart loop of `exec --restart-on-change` with a fake program.
 
-    Returns the exit code, and the secret value that each run of the program saw. The callback
-    `first_run` simulates the first run; its argument is the object that watches the files for
-    changes.
+    The callback `first_run` plays the program's first run, and receives the watcher of the secret
+    files. Later runs exit with `later_codes`, and then with 0.
+
+    Return the loop's exit code, and a list of the secret value that each run saw.
     """
     found, codes = [], [*later_codes, 0]
 

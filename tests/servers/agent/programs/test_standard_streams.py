@@ -27,9 +27,10 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 async def run(
     node: Node, script: str, out: int, err: int, *, closed: str = "", shell: tuple[str, ...] = SHELL
 ) -> int:
-    """Run a script as service `red` with these streams, and return its exit code.
+    """Run a script as the service `red`, and return its exit code.
 
-    `closed` holds shell redirections that close some of the streams, such as `<&-`.
+    `out` and `err` are the file descriptors for its output. `closed` holds shell redirections that
+    close standard streams beforehand, such as `<&-`.
     """
     flags = ["--run-dir", str(node.run_directory), "--service", "red", "--timeout", "5s"]
     process = await asyncio.create_subprocess_exec(
@@ -65,7 +66,9 @@ async def test_separate_stdout_and_stderr_files_are_complete_at_exit(node: Node,
 
 
 async def test_service_gets_write_access_to_terminal_only_while_it_runs(node: Node) -> None:
-    """This also works for a terminal with mode 0600 (`mesg n`), and gives no read access."""
+    """A program needs write permission on its terminal to open /dev/stdout. `exec` must grant it
+    even on a terminal with mode 0600 (`mesg n`), and must not grant read permission with it.
+    """
     reading, terminal = pty.openpty()
     try:
         os.fchmod(terminal, 0o600)
@@ -86,7 +89,10 @@ async def test_service_gets_write_access_to_terminal_only_while_it_runs(node: No
 async def test_terminal_permissions_are_restored_after_two_overlapping_execs(
     node: Node, ending: tuple[str, str]
 ) -> None:
-    """Two `exec` commands in a pipeline share one terminal as their standard error."""
+    """`exec` changes a terminal's permissions while it runs, and two `exec` commands in a pipeline
+    share one terminal. The second must not mistake the first one's changes for the original
+    permissions, and restore those.
+    """
     reading, terminal = pty.openpty()
     try:
         before = os.fstat(terminal)
@@ -145,7 +151,11 @@ sys.exit(main())
 
 
 async def read_after_service(words: list[str]) -> bytes:
-    """Let a service try to write into its stdin pipe; return what the pipe then contains."""
+    """Run a program that tries to write "forged" into the pipe that is its own standard input.
+
+    `words` is the `strongroom-agent exec` command line that starts it. Return the contents of the
+    pipe afterwards.
+    """
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as pipe:
         os.write(writing, b"own\n")

@@ -33,8 +33,8 @@ os._exit(supervision.supervise_as_init(program, lambda number: None))
     ("program", "output"), [("is terminated", b"stopped in order"), ("ends by itself", b"")]
 )
 def test_leftover_child_processes_get_sigterm_only_if_the_main_program_got_sigterm(program, output):
-    """If leftover processes always got a grace period, one that ignores SIGTERM would delay every
-    exit.
+    """After a SIGTERM, child processes get time to shut down cleanly. If they also got that time
+    when the program exits by itself, a child that ignores SIGTERM would delay every exit.
     """
     require_mounting()  # a pid namespace needs the same capability
     argv = ["unshare", "--pid", "--kill-child", sys.executable, "-c", INIT, program]

@@ -69,7 +69,9 @@ async def test_program_does_not_start_if_a_secret_cannot_be_an_environment_varia
 
 
 async def test_exec_refuses_secrets_that_together_exceed_environment_limit(node):
-    """The kernel limits the environment to a quarter of the stack size limit."""
+    """The kernel limits the whole environment to a quarter of the stack size limit, so secrets that
+    fit one by one may not fit together. The error must say how to leave the largest one out.
+    """
     await node.control.close()
     process = await start(node, {"A": b"a" * 100_000, "B": b"b" * 110_000}, "--", *WAITS)
     resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
@@ -120,8 +122,9 @@ async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
 
 @pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])
 def test_environment_has_only_new_values_if_secrets_are_rotated_while_being_read(tmp_path, erase):
-    """To make the rotation happen during the read, one secret file is a FIFO that blocks the reader
-    until the rotation is done.
+    """Otherwise a program could start with a mix of old and new values.
+
+    To force the race, one secret file is a FIFO that blocks the reader until the rotation is done.
     """
     for generation in ("..1", "..2"):
         (tmp_path / generation).mkdir()

@@ -50,11 +50,11 @@ class AdoptedProject:
         }
 
     def remove_originals(self):
-        """Remove the plaintext secrets from the compose project's files, and return each file's
-        text.
+        """Remove the plaintext secrets from the compose project, and return its files' texts by
+        name.
 
-        The removal also adds a `volumes:` entry that makes compose fail unless the generated
-        override file is used. That entry is left out of the returned texts.
+        The removal also adds a `volumes:` entry, so that the project cannot start without
+        Strongroom's override file. That entry is stripped from the returned texts.
         """
         changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
         removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
@@ -78,8 +78,10 @@ class AdoptedProject:
         return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
 
     def run(self, service, *words):
-        """Write the file from which `service` loads its secrets, run a command, and return the
-        output.
+        """Run the command `words` as if in the container of the compose service `service`.
+
+        First write the service's secrets to a local `strongroom.sh`, and point the command at that
+        file instead of the one in the container. Return the command's standard output.
         """
         (move,) = (move for move in self.plan.adoption.moves if move.service == service)
         lines = [

@@ -36,7 +36,10 @@ class Clock(ManualClock):
 
 
 class FakeMountTable:
-    """A fake of the agent's mount table, in which all services share one secret file."""
+    """A fake `MountTable`, the agent's record of the services whose secrets are mounted.
+
+    All its services use the same directory, which holds one secret file.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -51,13 +54,18 @@ class FakeMountTable:
         }
 
     def path_of(self, service_id: str) -> Path:
-        """Return where a service's files are."""
+        """Return the directory of a service's secret files, which is the same for all services
+        here.
+        """
         del service_id
         return self._directory
 
 
 class Node:
-    """Wraps the agent's `ServiceLogs` and records the chunks that it sends to the manager."""
+    """A test harness for `ServiceLogs`, the part of the agent that serves the logs of services.
+
+    It plays the manager: it requests logs, and collects the responses.
+    """
 
     def __init__(self, directory: Path, group: asyncio.TaskGroup) -> None:
         self.logs_dir = directory / "logs" / WEB

@@ -65,7 +65,9 @@ async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) ->
 async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enabled(
     node: Node, service_id: str
 ) -> None:
-    """The agent must not serve a service's logs just because it finds a socket that offers them."""
+    """The agent reads a program's log from a Unix socket, which can outlast the service or its
+    `--logs` setting. So the existence of that socket must not be enough for the log to be served.
+    """
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         chunk = await node.request_logs(service_id)
         assert chunk.lines == ()
@@ -91,7 +93,9 @@ async def test_service_logs_omit_lines_of_a_removed_service_that_had_the_same_na
 
 @pytest.mark.threat("T-54")
 async def test_value_that_was_logged_before_it_was_delivered_as_a_secret_is_redacted(node: Node):
-    """A secret can arrive after a line was stored, so the agent redacts again on reading."""
+    """A value that is not yet a secret when it is logged is stored unredacted. The agent therefore
+    redacts each line again when the log is read, or `service logs` would reveal the value.
+    """
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "it is hunter22")):
         assert list_texts(await node.request_logs()) == ["it is [redacted]"]
 
@@ -161,8 +165,10 @@ async def test_unresponsive_log_socket_times_out_but_is_not_deleted(node: Node) 
 async def test_log_cursor_does_not_advance_after_truncated_response_from_a_log_socket(
     node: Node, size: int
 ):
-    """Each program of a service has its own log socket. If one response is truncated, a request
-    with a cursor fails, but a request without a cursor returns the other programs' lines.
+    """A client that follows a log sends a cursor, which marks how far it has read. If the cursor
+    moved on although one program's response was cut short, that program's lines would be lost.
+
+    A request without a cursor still returns the lines of the service's other programs.
     """
     cursor_s = node.now() - 5
     with (
@@ -202,7 +208,9 @@ async def test_remaining_log_sockets_are_skipped_once_the_read_deadline_has_pass
 
 
 async def test_directory_named_like_a_log_socket_does_not_break_reading_of_logs(node: Node) -> None:
-    """The agent unlinks log sockets that refuse connections, but unlinking a directory fails."""
+    """The agent unlinks log sockets that refuse connections. Unlinking a directory raises an error,
+    which must not stop the agent from reading the other sockets.
+    """
     (node.logs_dir / "1.sock").mkdir()
     with serve_fake_keeper(node.logs_dir / "2.sock", build_line(node.now() - 1, "a")):
         assert list_texts(await node.request_logs()) == ["a"]
@@ -224,7 +232,9 @@ async def test_flood_of_log_requests_for_one_service_does_not_block_logs_of_anot
 async def test_unresponsive_log_sockets_do_not_delay_logs_of_another_service(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A program that floods its log can make its log socket stop responding."""
+    """The agent reads each program's log from a socket, which can stop responding if the program
+    floods its log. If other requests had to wait for it, one service could block the logs of all.
+    """
     monkeypatch.setattr(service_logs, "KEEPER_S", TIMEOUT_S)
     monkeypatch.setattr(service_logs, "READ_S", TIMEOUT_S)
     slow = [letter * 26 for letter in "abcdefghij"]

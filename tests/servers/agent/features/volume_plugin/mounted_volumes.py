@@ -33,7 +33,10 @@ async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
 
 
 async def mount_volume(config: AgentConfig, name: str = "shop_red", **options: str) -> Path:
-    """Create a volume and mount it, as `docker compose up` does."""
+    """Ask the agent's Docker volume plugin to create and mount a volume; return the mount point.
+
+    These are the requests that `docker compose up` causes.
+    """
     opts = {"service": "red", **options}
     socket = config.docker_plugin
     await poll_until(socket.exists)

@@ -65,9 +65,9 @@ class Node:
         return {"ImageManifestDescriptor": {"digest": manifest}} if manifest else {}
 
     def store(self, *teams, files=(("a", 1),), **changes) -> None:
-        """Define the test service on the fake manager.
+        """Define the service `red` on the fake manager, without sending it to the agent yet.
 
-        `teams` are the teams that must sign its container image. Without any, no signature is
+        `teams` are the teams that must sign its container image. If none is given, no signature is
         needed.
         """
         signing = wire.SigningPolicy(teams) if teams else None
@@ -76,7 +76,11 @@ class Node:
         self.manager.assign(red)
 
     async def assign(self, *teams, **changes) -> None:
-        """Change the service, and wait for the agent's acknowledgement."""
+        """Redefine the service `red`, send it to the agent, and wait until the agent acknowledges
+        it.
+
+        The arguments are those of `store`.
+        """
         self.store(*teams, **changes)
         count = len(self.manager.acks)
         await self.manager.push(*self.manager.services.values())
@@ -84,10 +88,10 @@ class Node:
 
     @asynccontextmanager
     async def run_agent(self, **changes) -> AsyncIterator[None]:
-        """Run the agent, with `changes` applied to its configuration.
+        """Run the agent during the block, with `changes` overriding fields of its configuration.
 
-        If there are no `changes`, also wait until the agent has applied what the manager assigned
-        to it.
+        The block starts once the volume plugin's socket exists. Without `changes`, it also waits
+        for the agent to acknowledge the services that the manager sent.
         """
         count = len(self.manager.acks)
         self.config.docker_plugin.unlink(missing_ok=True)
@@ -100,7 +104,10 @@ class Node:
         return self.run_agent(managers=("127.0.0.1:1",), **changes)
 
     async def start(self, name: str, image: str, **options: str) -> str:
-        """Create a container and mount the volume for it. Return the error, or "" on success."""
+        """Simulate Docker starting the container `name` from `image` with a volume of secrets.
+
+        Return the volume plugin's error message, or an empty string if the volume was mounted.
+        """
         socket, options = self.config.docker_plugin, {"service": "red", "wait": "1", **options}
         await call(socket, "VolumeDriver.Create", Name="v", Opts=options)
         self.containers[name] = image

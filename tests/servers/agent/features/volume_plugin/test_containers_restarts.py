@@ -33,7 +33,10 @@ def short_probation(monkeypatch):
 
 
 def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
-    """Return a fake of the agent's volumes: one volume, used by the containers listed in `pids`."""
+    """Return a fake of the object that tracks the agent's Docker volumes, with one volume in it.
+
+    `pids` maps the name of each container that uses the volume to its process id.
+    """
     return SimpleNamespace(
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
@@ -48,7 +51,10 @@ def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
 
 
 class Node:
-    """A fake container engine with the containers a, b and c, and a manual clock."""
+    """A test harness for the agent's code that restarts containers when their secrets change.
+
+    It acts as a Docker daemon with the containers `a`, `b` and `c`, and lets the test set the time.
+    """
 
     def __init__(self, run_dir: Path) -> None:
         self.run_dir = run_dir

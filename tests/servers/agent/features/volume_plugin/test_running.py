@@ -28,7 +28,10 @@ class Machine:
         subprocess.run(["mount", "-t", "tmpfs", "none", self.volume], check=True)
 
     def start(self, container: str, command: str, mounts: str = "true") -> int:
-        """Start a process whose cgroup names a container, and return its pid."""
+        """Start a process that appears to run in the Docker container `container`; return its pid.
+
+        The process's /proc/PID/cgroup is covered with a file that contains the container's id.
+        """
         script = f"{mounts}; read -r pid _ </proc/self/stat; echo $pid; read -r _"
         argv = ["env", f"V={self.volume}", *command.split(), "bash", "-ec", script]
         process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)

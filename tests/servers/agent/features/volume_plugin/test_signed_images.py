@@ -101,8 +101,9 @@ async def test_image_may_mount_volume_if_its_manifest_or_its_multi_platform_inde
 async def test_withdrawing_image_signature_wipes_volume_even_if_reported_image_digests_changed(
     node, before, after
 ) -> None:
-    """The digests reported for a running container's image can change, because only some versions
-    of Docker and of the agent include the manifest digest.
+    """Only some versions of Docker and of the agent report an image's manifest digest, so an
+    upgrade can change the digests of a running container. The agent must still recognise the image,
+    or the container would keep its secrets after the signature is withdrawn.
     """
     node.store(build_team(GOOD))
     node.manifests = before
@@ -367,8 +368,8 @@ async def test_health_and_on_change_commands_do_not_run_if_service_requires_sign
 
 
 async def test_volume_gets_new_files_when_its_service_is_recreated_under_the_same_name(node: Node):
-    """The new service's tmpfs usually gets the same device number as the old one, so the agent
-    could mistake it for the old tmpfs.
+    """The new service's tmpfs usually gets the same device number as the old one. If the agent
+    therefore mistook it for the old tmpfs, the volume would keep the old service's secrets.
     """
     node.store()
     async with node.run_agent():

@@ -35,7 +35,10 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 class Node:
-    """An agent with one mounted volume of a service with the files `a` and `b`."""
+    """A test harness for a running agent that has mounted one Docker volume.
+
+    The volume holds the secrets `a` and `b` of the service `red`.
+    """
 
     def __init__(self, manager: TlsPeer, volume: str) -> None:
         self.manager, self.volume = manager, volume
@@ -56,7 +59,11 @@ class Node:
 
     @asynccontextmanager
     async def run_container(self, mounts: str) -> AsyncIterator[Path]:
-        """Simulate a container set up by the shell commands `mounts`, and yield its /mnt."""
+        """Simulate a container with a process in new mount and pid namespaces.
+
+        The shell commands `mounts` run in the container's /mnt, and find the volume of secrets at
+        `$V`. Yield a path through which the test can read that /mnt.
+        """
         script = f'mount -t tmpfs none /mnt; cd /mnt; {mounts}; umount -l "$V"; echo; read -r _'
         first = await asyncio.create_subprocess_exec(
             *("env", f"V={self.volume}", "unshare", "--mount", "--pid", "--fork", "--kill-child"),

@@ -58,8 +58,11 @@ async def test_volume_has_current_files_of_service_with_requested_owner_and_mode
 async def test_uid_and_gid_of_volume_files_are_offset_when_docker_uses_userns_remap(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """The test poses as a Docker daemon with `userns-remap` by opening a file named metadata.db,
-    because the agent recognises the daemon by that open file.
+    """With `userns-remap`, a container's ids are shifted on the host, so it could not read files
+    with unshifted owners.
+
+    The agent learns the offsets from the path of the metadata.db file that Docker has open. The
+    test poses as Docker by opening such a file.
     """
     data = config.data_dir / "100000.200000" / "volumes"
     async with run_agent(config):

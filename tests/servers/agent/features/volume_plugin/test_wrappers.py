@@ -40,7 +40,10 @@ def test_entrypoint_wrapper_detection_ignores_templates_generated_for_other_purp
 def test_old_volume_that_no_container_uses_is_not_reported_as_needing_a_restart(
     tmp_path, is_used, other_service, expected
 ):
-    """`compose adopt --restart-on-change` creates a new volume, and leaves the old one unused."""
+    """`compose adopt --restart-on-change` moves a container to a new volume, and leaves the old
+    volume behind. A report that the old volume needs a restart would be a false alarm, because
+    there is no container to restart.
+    """
     (tmp_path / "with-secrets").write_text(". /run/secrets/strongroom.sh")
     files = [SimpleNamespace(target="strongroom.sh", template=True)]
     old, new = (

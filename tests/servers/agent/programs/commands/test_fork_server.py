@@ -25,7 +25,10 @@ pytestmark = pytest.mark.needs_root
 
 
 class Commands:
-    """Runs shell scripts as a service through the agent's fork server."""
+    """Runs shell scripts as a service through the agent's fork server.
+
+    The fork server is the child process from which the agent starts health and on-change commands.
+    """
 
     def __init__(self, node: Node, commands: ServiceCommands) -> None:
         self.node = node
@@ -41,7 +44,10 @@ class Commands:
 
     @asynccontextmanager
     async def run_hanging(self, service: str) -> AsyncIterator[asyncio.Task[int]]:
-        """Yield the task of a command that has started and never ends."""
+        """Start a command that hangs as `service`, and yield the asyncio task that waits for it.
+
+        The task is cancelled when the block ends.
+        """
         began = self.node.run_directory.with_name(f"{service}-began")
         task = asyncio.create_task(self.run(service, f"touch {began}; exec sleep 3618"))
         try:
@@ -83,7 +89,7 @@ def list_sockets(pid: int) -> set[str]:
 
 
 def read_memory(pid: int) -> Iterator[bytes]:
-    """Yield each writable region of a process."""
+    """Yield the contents of each writable memory region of the process `pid`."""
     with Path(f"/proc/{pid}/mem").open("rb", buffering=0) as memory:
         for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
             addresses, rights, *_ = line.split()
@@ -139,8 +145,10 @@ async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> No
 async def test_fork_server_keeps_working_after_its_package_is_deleted_from_pythonpath(
     commands, monkeypatch, tmp_path, request, in_dev
 ) -> None:
-    """In the agent's container image, Strongroom is loaded from PYTHONPATH. An upgrade can replace
-    the package's files while the fork server runs.
+    """An upgrade can replace Strongroom's files while the fork server runs, so a late import could
+    fail and stop it from starting commands.
+
+    The test loads Strongroom from PYTHONPATH, as the agent's container image does.
     """
     if in_dev:
         request.getfixturevalue("unisolated")
@@ -168,8 +176,9 @@ async def test_fork_server_imports_only_strongroom_from_pythonpath(commands, mon
 async def test_fork_server_memory_contains_no_secrets_or_credentials_or_command_lines(
     commands, monkeypatch
 ):
-    """The agent has secrets and credentials in memory, which its fork server must not inherit. Here
-    the test process stands in for the agent.
+    """The commands of all services are forked from the fork server, so each starts with a copy of
+    its memory. That memory must therefore hold nothing confidential from the agent or from an
+    earlier command. The test process plays the agent.
     """
     needles = value, credential, word = b"red-value", b"credential-7c1e", b"word-of-red-51b0"
     monkeypatch.setenv("API_TOKEN", credential.decode())

@@ -15,10 +15,9 @@ from tests.harness.host.mounts import reachable_directory
 @pytest.mark.needs_root
 @pytest.mark.threat("T-57")
 async def test_command_is_killed_even_if_caller_is_cancelled_twice(monkeypatch):
-    """Removing a service can cancel a command that is already being stopped.
-
-    If the command survived that, it could still be running when a new service takes the old one's
-    place.
+    """If a service is removed while its command is already being stopped, the asyncio task is
+    cancelled a second time. That must not interrupt the cleanup, or the command could still be
+    running when a new service replaces the removed one.
     """
     ending, still_running = asyncio.Event(), []
     end = service_command._end

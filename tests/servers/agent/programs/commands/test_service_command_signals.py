@@ -81,7 +81,9 @@ def find_sleep_processes() -> list[str]:
 async def test_command_started_by_agent_can_signal_the_service_program_by_pid(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
-    """`nginx -s reload` signals a pid that is valid only in nginx's own pid namespace."""
+    """A reload command such as `nginx -s reload` signals the pid from a pid file. That pid is valid
+    only in the program's pid namespace, so the agent must run the command there.
+    """
     assert await run(node, "sh", "-c", "kill -HUP 2") == 0
     assert server.stdout is not None
     assert await server.stdout.readline() == b"reloaded\n"
@@ -118,7 +120,10 @@ async def test_command_started_by_agent_can_move_files_between_directories(
 async def test_background_processes_of_command_are_killed_when_it_ends(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
-    """The command shares the program's pid namespace, so the kernel does not kill its children."""
+    """A health or on-change command runs in the pid namespace of the service's program. That
+    namespace outlives the command, so background processes would pile up unless the agent killed
+    them.
+    """
     assert await run(node, "sh", "-c", LEAVES_A_DAEMON) == 0
     assert find_sleep_processes() == []
     with pytest.raises(TimeoutError):
@@ -148,9 +153,10 @@ async def test_liveness_check_of_a_program_with_known_pid_does_not_scan_all_proc
 async def test_agent_finds_main_process_of_daemon_not_started_through_agent_exec(
     node: Node, flag: str
 ):
-    """A systemd unit can bind-mount the secret files to /run/secrets, instead of using `exec`.
+    """A systemd unit can bind-mount its secrets instead of using `strongroom-agent exec`. The agent
+    must still find the daemon, to signal it when a secret changes.
 
-    The agent matches processes by their real uid, so that it also finds setuid programs.
+    It searches by real uid, so that it also finds setuid programs.
     """
     uid, files = node.uids["red"], node.mounts_root / "red"
     forks = f"import os; os.fork()\n{SERVER}"
@@ -179,7 +185,10 @@ async def test_agent_finds_main_process_of_daemon_not_started_through_agent_exec
 
 
 async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> None:
-    """While a program waits in `sigwait`, /proc shows the signal as neither caught nor blocked."""
+    """The agent sends a reload signal only to programs that handle it. While a program waits in
+    `sigwait`, /proc shows the signal as neither caught nor blocked, so the agent could wrongly skip
+    that program.
+    """
     script = (
         "import signal\nwanted = {signal.SIGHUP}\n"
         "signal.pthread_sigmask(signal.SIG_BLOCK, wanted)\n"

@@ -22,7 +22,10 @@ async def node(tmp_path):
 
 
 async def start(node, script, *flags, prepare="true"):
-    """Run the shell commands `prepare` as root in a new mount namespace, then `exec` the script."""
+    """Start the shell script `script` under `strongroom-agent exec`, and return the process.
+
+    It starts in a new mount namespace, in which the shell commands `prepare` first run as root.
+    """
     words = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
     words += ["--run-dir", str(node.run_directory), *flags, "--", "sh", "-ec", script]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)

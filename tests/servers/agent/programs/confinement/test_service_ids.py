@@ -74,10 +74,11 @@ OTHER = msgspec.structs.replace(OWN, service_id="id-blue", uid=20_002)
 
 
 async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Path) -> None:
-    """The agent looks up whether each service's uid and gid belong to a local account.
+    """The agent looks up whether each service's uid and gid belong to a local account, and that
+    lookup can hang.
 
-    While a lookup hangs, earlier results stay valid. A service that has no result yet gets its
-    files, but its commands do not run.
+    Services that were checked earlier must then keep working. A new service must get its secret
+    files, but its health and on-change commands must wait for the lookup.
     """
     goes_on = threading.Event()
     lookups: list[object] = []
@@ -134,11 +135,12 @@ async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_re
     assert len(lookups) == 1
 
 
-async def test_late_result_of_account_lookup_is_consumed_even_if_all_services_were_removed(
+async def test_late_result_of_account_lookup_is_cleared_even_if_all_services_were_removed(
     tmp_path: Path,
 ):
-    """A pending lookup result makes the agent recheck its services' uids and report to the manager.
-    If the result stayed pending, that would repeat endlessly.
+    """When the lookup of a uid finishes after its timeout, the agent checks its services again and
+    reports to the manager. That check must clear the result even if no service is left. Otherwise
+    the agent would check and report in an endless loop.
     """
     goes_on = threading.Event()
 

@@ -187,7 +187,9 @@ async def test_health_check_output_is_neither_reported_nor_logged(
 
 
 async def test_cancelled_command_is_killed_and_reaped_before_run_returns(config: AgentConfig):
-    """The agent must reap the command itself, because a container may have no init process."""
+    """In a container, there may be no init process to reap orphans. Unless the agent reaps a
+    cancelled command itself, zombie processes would pile up.
+    """
     async with run_agent_with(config, build_service_assignment("red", ("a", 1), uid=UID)):
         others = set(list_children(os.getpid()))
         with closing(ServiceCommands(config.run_dir)) as commands:

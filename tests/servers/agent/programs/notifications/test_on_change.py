@@ -80,7 +80,9 @@ async def test_on_change_signal_skips_program_without_handler(config: AgentConfi
 
 
 async def test_on_change_sigterm_reaches_program_without_handler(config: AgentConfig) -> None:
-    """Operators choose SIGTERM so that the program exits and its supervisor restarts it."""
+    """The agent normally skips programs that have no handler for the on-change signal. SIGTERM is
+    an exception, because operators choose it so that the program exits and is restarted.
+    """
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="TERM"
     )
@@ -111,7 +113,9 @@ async def test_on_change_command_runs_as_the_service_user_and_sees_the_new_files
 
 
 async def test_failed_on_change_notification_is_reported_to_manager(config: AgentConfig) -> None:
-    """A program that was not notified still uses the old password, which will be revoked."""
+    """A program that was not notified of a rotation keeps using the old password. Without a report,
+    nobody would notice until that password is revoked and the program's logins fail.
+    """
     with reachable_directory() as shared:
         shared.chmod(0o777)
         fixed = shared / "mended"
@@ -246,7 +250,10 @@ async def test_on_change_command_is_killed_when_service_is_removed_or_its_uid_or
 async def test_signal_queued_for_removed_service_is_not_sent_to_new_service_with_same_name(
     config: AgentConfig,
 ) -> None:
-    """The signal is still queued when a new service takes over the name, the path and the uid."""
+    """An on-change signal can wait in a queue behind a slow on-change command. Meanwhile, a new
+    service may take over the removed service's name and uid, so its programs could be mistaken for
+    the intended recipients.
+    """
     with reachable_directory() as shared:
         shared.chmod(0o777)
         began = shared / "began"
