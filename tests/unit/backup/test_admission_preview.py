@@ -66,8 +66,9 @@ async def test_node_admission_preview_lists_a_secret_that_the_node_has_only_for_
 async def test_node_admission_preview_works_for_an_agent_that_sends_no_file_inventory(
     lab,
 ):
-    """If an agent sends no list of its files, the manager learns the node's secret versions from
-    the agent's `Hello` message.
+    """After a restore, an admin can preview which secret versions a node would get if it were
+    admitted again. The preview must know what the node already has. If the agent sends no file
+    inventory, the manager takes that from the agent's opening `Hello` message.
     """
     node_id = await lab.deploy_service("card", "same")
     await begin_incarnation(lab)

@@ -53,7 +53,9 @@ async def test_backup_contains_the_whole_store(lab: BackupLab) -> None:
 
 
 async def test_backup_excludes_changes_made_while_it_is_streamed(lab: BackupLab) -> None:
-    """A backup shows one revision, despite later writes, compaction and a key rotation."""
+    """A backup must be a consistent snapshot of the moment at which it was requested. Writes, a key
+    rotation or a compaction of the store during the download must not affect it.
+    """
     await lab.add_secret("db")
     founded = lab.founded
     at = await lab.backups.create(ADA)
@@ -122,7 +124,7 @@ async def test_adding_duplicate_or_too_many_recovery_keys_or_removing_an_unknown
 
 
 async def test_damaged_store_is_not_backed_up(lab: BackupLab) -> None:
-    """A backup of a damaged store could replace the last good backup."""
+    """Otherwise a backup with damaged records could replace the last good backup."""
     lab.founded.store.view.report_fault("node", "changed by the test")
     with pytest.raises(IntegrityError):
         await lab.backups.create(ADA)

@@ -34,7 +34,10 @@ async def create_increment(lab: BackupLab, base: Path, name: str) -> Path:
 
 
 def read_content(key: OpeningKey, first: Path, *more: Path) -> Content:
-    """Return a backup's decrypted records, sorted, followed by its audit records in order."""
+    """Decrypt the full backup `first` with its incremental backups `more`, and return all records
+    in a form that can be compared. Ordinary records are sorted, and audit records follow in their
+    original order.
+    """
     backup = OpenBackup.open(first, key, *more)
     found = []
     for sealed in backup.entries():
@@ -110,8 +113,9 @@ async def test_incremental_backup_is_refused_if_its_base_is_not_in_the_history_o
 
 @pytest.mark.threat("T-84")
 async def test_incremental_backup_with_a_forged_base_fails_verification(lab: BackupLab) -> None:
-    """An attacker could request an incremental backup whose base has one backup's digest and
-    another backup's revision.
+    """A request for an incremental backup identifies its base backup by digest and revision. An
+    attacker could combine an old backup's digest with a newer revision, so that the changes in
+    between are left out. Verification must notice the missing records.
     """
     old = await lab.create("old")
     await lab.add_secret("between")

@@ -39,7 +39,9 @@ async def test_backup_by_root_without_quorum_is_audited_when_quorum_returns(lab:
 async def test_backup_ls_and_restore_warn_of_a_backup_made_without_quorum(
     lab: BackupLab, capsys: pytest.CaptureFixture[str], is_cut_off: bool
 ) -> None:
-    """A backup made without a quorum can have a newer date than backups with newer data."""
+    """A manager without a quorum may have missed recent writes. Without a warning, an admin could
+    restore its backup because it has the latest date, although another backup has newer data.
+    """
     lab.founded.store.majority.record(is_lost=is_cut_off)
     path = await lab.write(await lab.backups.create(LOCAL_ROOT))
     assert main(["backup", "ls", str(path.parent)]) == 0

@@ -100,9 +100,11 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
 async def test_restarted_backup_scheduler_detects_a_key_change_since_its_last_backup(
     lab: BackupLab,
 ):
-    """A restarted manager compares the cluster's keys with those in its own latest backup file. It
-    cannot rely on the store's record of backups, which may describe another manager's backup and
-    does not exist in version 2 of the store format.
+    """A key change calls for a new backup, even if the manager restarts before making it. So at
+    start, the scheduler compares the cluster's keys with those in its own latest backup file.
+
+    The store also records the latest backup, but that may be another manager's backup, and version
+    2 of the store format has no such record.
     """
     daily = build_schedule(lab)
     await build_scheduler(lab, daily).attempt(daily)

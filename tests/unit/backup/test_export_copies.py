@@ -30,8 +30,9 @@ def other(tmp_path: Path) -> Iterator[Canned]:
 
 
 async def trim_on_other_manager(lab: BackupLab, other: Canned, *modified_at: float) -> list[Path]:
-    """Export audit records to files that only the manager `other` has, one file for each given
-    modification time.
+    """Add the fake manager `other` to the cluster, and simulate that it has moved old audit records
+    from the store into files on its own disk. Create one file for each modification time in
+    `modified_at`, and return their paths.
     """
     manager = ManagerRecord(
         id="m2", name="m2", state=ManagerState.ACTIVE, api_address=f"unix:{other.endpoint}",

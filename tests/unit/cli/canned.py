@@ -49,8 +49,11 @@ class Canned:
     )
 
     def on(self, request: str, *responses: Reply | Callable[[ReceivedRequest], Reply]) -> None:
-        """Set the responses that successive requests for `METHOD /path` get, whatever their query
-        string. The last response repeats.
+        """Set the fake manager's responses to `request`, which is a method and path such as `GET
+        /v1/secrets`.
+
+        Each matching request gets the next response, and the last response repeats. Query strings
+        are ignored.
         """
         self._responses[request] = list(responses)
 
@@ -69,7 +72,7 @@ class Canned:
         return status, content
 
     def get_only_request(self) -> ReceivedRequest:
-        """Return the only request received, and fail if there are more or none."""
+        """Assert that the fake manager received exactly one request, and return it."""
         (request,) = self.requests
         return request
 

@@ -44,7 +44,9 @@ def authority() -> ClusterAuthority:
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A temporary configuration directory, which hides the real user's contexts."""
+    """A temporary configuration directory for `strongroom`, so that tests never read or change the
+    real user's saved cluster addresses and credentials.
+    """
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
     return tmp_path / "config" / "strongroom"
@@ -123,14 +125,18 @@ def build_client_context(
 
 @pytest.fixture
 def context(authority: ClusterAuthority, files: ContextFiles, manager: Canned) -> Context:
-    """A saved client context that connects the operator `alice` to the fixture `manager`."""
+    """A client context (cluster address and credentials) for the admin `alice`. It is saved to
+    disk, so the test's commands connect to the fake manager.
+    """
     context = build_client_context(authority, (manager.endpoint,))
     files.save(context)
     return context
 
 
 def enter_dev(context: Context, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Set up the environment of a `strongroom dev` shell, with `context` as its saved context."""
+    """Make later commands behave as if they ran inside a `strongroom dev` shell whose files are in
+    `directory`. They connect with the cluster address and credentials in `context`.
+    """
     ContextFiles(Settings(directory / dev_paths.CONTEXTS, None)).save(context)
     monkeypatch.setenv(dev_paths.VARIABLE, str(directory))
 

@@ -226,7 +226,11 @@ def test_manager_refuses_to_run_in_a_shared_directory_and_leaves_its_permissions
 
 
 def run_in_shell(line: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
-    """Run `line` with /bin/sh. In the line, `"$0" -c "$1"` starts `strongroom`."""
+    """Run the shell command `line` with /bin/sh, and return the finished process.
+
+    To start `strongroom`, write `"$0" -c "$1"` in the command: `$0` is the Python interpreter, and
+    `$1` is Python code that runs the program.
+    """
     return subprocess.run(
         ["/bin/sh", "-c", line, sys.executable, COMMAND],
         env={**os.environ, **environment}, capture_output=True, check=False,

@@ -37,7 +37,9 @@ CTYPES: Final = 0 if hasattr(os, "memfd_create") else 3
 
 
 def list_loaded(package: str, *words: str) -> list[str]:
-    """Return the modules that a command loads in a fresh interpreter."""
+    """Run the command line of `package` with the arguments `words` in a new Python process, and
+    return the names of the modules that it imported.
+    """
     done = subprocess.run(
         [sys.executable, "-c", PROBE.format(package=package), *words],
         capture_output=True, text=True, check=True,
@@ -46,7 +48,9 @@ def list_loaded(package: str, *words: str) -> list[str]:
 
 
 def count_loaded(package: str, *words: str) -> Counter[str]:
-    """Count the modules that a command imports: ours, the standard library's and third parties'."""
+    """Run a command, and count the modules that it imports by origin. The result's keys are `ours`
+    (Strongroom), `standard` (the standard library) and `others` (third-party packages).
+    """
     tops = (name.partition(".")[0] for name in list_loaded(package, *words))
     return Counter(
         "ours" if top == OURS else "standard" if top in sys.stdlib_module_names else "others"
@@ -55,7 +59,10 @@ def count_loaded(package: str, *words: str) -> Counter[str]:
 
 
 def assert_within_limits(found: Counter[str], *, others: int, standard: int) -> None:
-    """Fail if `found` has too many modules of third parties or of the standard library."""
+    """Assert that a command did not import too many modules, given the counts in `found`. `others`
+    is the limit for third-party modules. `standard` is the limit for standard library modules, with
+    a tolerance of 25 %.
+    """
     assert found["others"] <= others
     assert found["standard"] <= standard * ROOM
 

@@ -33,7 +33,10 @@ def run_version(command: list[str], directory: Path) -> subprocess.CompletedProc
 
 
 def read_unit_command(program: str) -> list[str]:
-    """Return the systemd unit's ExecStart up to the program's name, with paths in this venv."""
+    """Return the command with which the shipped systemd unit starts `program`, without the
+    program's own arguments. Installation paths are replaced with paths in the tests' virtual
+    environment.
+    """
     name = {"strongroom": "strongroom-manager", "strongroom-agent": "strongroom-agent"}[program]
     unit = (PACKAGING / "systemd" / f"{name}.service").read_text()
     (line,) = [line for line in unit.splitlines() if line.startswith("ExecStart=")]
@@ -43,8 +46,8 @@ def read_unit_command(program: str) -> list[str]:
 
 
 def read_launcher_command(program: str) -> list[str]:
-    """Return the command in the shebang line of `program`'s launcher script, adapted to this venv's
-    Python.
+    """Return a command that runs the shipped launcher script of `program` with the tests' Python.
+    The command keeps the interpreter options from the script's shebang line.
     """
     launcher = PACKAGING / "bin" / program
     interpreter = launcher.read_text().splitlines()[0]

@@ -72,7 +72,10 @@ def test_every_command_has_a_help_page(run: Run, command: list[str]) -> None:
 
 
 def build_verb_parsers(noun: str, asked: str | None) -> dict[str, Parser]:
-    """Return the subcommand parsers that the command `noun` builds if the user typed `asked`."""
+    """Build the argument parser of `strongroom NOUN`, and return its subcommand parsers by name.
+    `asked` is the subcommand that the user typed, which alone gets its flags built. With None, all
+    subcommands do.
+    """
     parser = Parser(prog=f"strongroom {noun}")
     parser.asked = asked
     command_module(noun).add_commands(parser)
@@ -81,7 +84,9 @@ def build_verb_parsers(noun: str, asked: str | None) -> dict[str, Parser]:
 
 
 def get_defaults(parser):
-    """Return a parser's defaults, with each `partial` replaced by its function for comparison."""
+    """Return a parser's default values in a form that can be compared. Separate `functools.partial`
+    objects are never equal, so each is replaced by the function that it wraps.
+    """
     return {name: getattr(value, "func", value) for name, value in parser._defaults.items()}
 
 

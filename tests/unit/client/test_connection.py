@@ -104,8 +104,9 @@ def test_command_exits_5_if_no_manager_is_reachable(
 def test_connection_error_on_a_manager_host_suggests_unlocking_the_manager(
     files, authority, dead_endpoint, tmp_path, monkeypatch, has_several
 ):
-    """A connection error mentions that a manager may have a new address only if the client knows
-    several managers.
+    """A manager is locked after every start, which is a likely reason why a client on the same host
+    cannot connect. If the client knows several managers, the error also suggests that a manager's
+    address may have changed.
     """
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(tmp_path),))
     with socket.socket() as other:
@@ -385,7 +386,10 @@ def test_non_json_response_gives_a_one_line_error_without_its_body(
 def test_client_sends_no_secret_to_a_node_with_a_server_certificate(
     run: Run, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
-    """The client checks the server's identity, and not only the serverAuth key usage."""
+    """A certificate from the cluster's CA that is valid for TLS servers is not enough. The client
+    must also check that it names a manager, or a node with such a certificate could pose as a
+    manager and collect secrets.
+    """
     forged = authority.forge([f"spiffe://{authority.trust_domain}/node/n1"])
     with tls_manager(server_context(forged.chain_pem, forged.key_pem, None)) as canned:
         canned.on("POST /v1/secrets", CREATED)
@@ -410,7 +414,9 @@ class FastClock(Clock):
 def test_lost_response_followed_by_an_outage_raises_outcome_unknown(
     files: ContextFiles, manager: Canned, context: Context
 ) -> None:
-    """The first attempt may have been committed, although the manager refuses the retries."""
+    """A write whose response was lost may have been committed. If the manager is unavailable for
+    every retry, the client cannot find out, so it must not report that the write failed.
+    """
     manager.on("POST /v1/secrets", (0, None), LOCKED)
     connection = Connection(files, context, FastClock(), Entropy())
     with pytest.raises(OutcomeUnknown, match="check the object before"):

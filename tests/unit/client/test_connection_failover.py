@@ -22,8 +22,8 @@ OLD, NEW = (f"100.{'a' * 26}.{number}" for number in (7, 9))
 
 @pytest.fixture
 def two_managers(files, authority, manager, second_manager):
-    """A saved client context that lists two managers, the first of which is cut off from the
-    majority.
+    """Configure the client with the addresses of two fake managers. The first refuses list requests
+    because it has no quorum, and the second serves them.
     """
     files.save(build_client_context(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on(LIST, NO_QUORUM)
@@ -32,8 +32,9 @@ def two_managers(files, authority, manager, second_manager):
 
 @pytest.fixture
 def hung_socket(monkeypatch):
-    """A socket that accepts connections and never responds. The fixture also lengthens the client's
-    connect timeout.
+    """A socket that imitates a hung manager: it accepts connections and never responds. The
+    client's connect timeout is raised to 30 seconds, so that a test notices if the client waits for
+    it.
     """
     monkeypatch.setattr(https_client, "HEAD_START_S", 0.05)
     monkeypatch.setattr(https_client, "CONNECT_TIMEOUT_S", 30)
@@ -149,7 +150,10 @@ def test_status_prefers_a_manager_that_has_a_majority(
 def test_status_fails_for_removed_operator_although_isolated_manager_responds(
     run, two_managers, manager, second_manager
 ):
-    """The isolated manager does not know yet that the operator was removed."""
+    """A manager that is cut off from the others does not know that an operator was removed, and
+    still serves them. If another manager rejects the operator, `status` must report that rejection
+    instead of the isolated manager's stale response.
+    """
     manager.on("GET /v1/status", (200, {"manager": "first", "managers": [{"leader": False}]}))
     second_manager.on("GET /v1/status", (401, {"code": "unauthenticated", "message": "removed"}))
     done = run("status", "--format", "json")

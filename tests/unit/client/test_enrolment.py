@@ -9,7 +9,9 @@ from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
 
 @pytest.fixture
 def expiry(run, files, authority, manager):
-    """The expiry time of a saved context whose certificate is due for renewal."""
+    """Save client credentials whose certificate is due for renewal, and return the certificate's
+    expiry time as `strongroom context ls` prints it.
+    """
     files.save(build_client_context(authority, (manager.endpoint,), renew_in_s=-1))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     return run("context", "ls").out.split()[-1]

@@ -26,13 +26,17 @@ async def lab(stores: StoreFixture) -> ControlLab:
 
 @pytest.fixture
 async def second(lab: ControlLab, stores: StoreFixture) -> ControlLab:
-    """A second manager that shares its storage engine with `lab`."""
+    """A second manager in the same cluster as the manager of the `lab` fixture. Both use the same
+    database.
+    """
     return ControlLab(stores, await stores.open("m2", "b2"))
 
 
 @pytest.fixture
 async def rotating(lab: ControlLab) -> RotationLab:
-    """A secret with a rotation schedule and a hook, which a service uses on one node."""
+    """A test cluster whose secret `db` has a rotation schedule and a rotation hook. The service
+    `web` uses the secret on one node.
+    """
     rotating = RotationLab(lab)
     await rotating.initialise()
     return rotating

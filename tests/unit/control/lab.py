@@ -56,7 +56,9 @@ MANAGER = "m1"
 
 
 def operator(name: str, role: Role, **labels: str) -> Principal:
-    """Return an operator's principal."""
+    """Return a `Principal` (an authenticated caller and their rights) for an operator with this
+    name, role and labels.
+    """
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, name)
     return Principal(identity, str(identity), role, labels)
 
@@ -67,7 +69,9 @@ DEPLOYER = operator("dan", Role.DEPLOYER, team="red")
 
 
 class ControlLab:
-    """One manager's operations, which tests call directly instead of through the API."""
+    """An in-process manager for unit tests. Tests call its operations on secrets, services, nodes
+    and so on directly, without going through the HTTP API.
+    """
 
     def __init__(self, stores: StoreFixture, store: SealedStore) -> None:
         self.clock = stores.clock
@@ -91,7 +95,9 @@ class ControlLab:
         self.alive = {ManagerId(MANAGER)}
 
     async def initialise(self) -> None:
-        """Store the certificate authorities, the first manager and three operators."""
+        """Fill the empty store with a minimal cluster: its certificate authorities, one manager,
+        and three operators (an admin, an auditor and a deployer).
+        """
         authority = ClusterAuthority(TRUST_DOMAIN, self.clock, self.entropy)
         records: list[Record] = []
         for role in ("root", "control", "workload"):
@@ -128,7 +134,10 @@ class ControlLab:
         await self.store.commit(Write(tuple(map(Create, records))))
 
     def context(self, principal: Principal = ADMIN, request_id: str = "") -> RequestContext:
-        """Return a request context. Pass an earlier `request_id` to simulate a resent request."""
+        """Return the `RequestContext` with which a test calls a manager operation as the caller
+        `principal`. It gets a new request id by default; pass an earlier `request_id` to simulate a
+        resent request.
+        """
         return RequestContext(principal, request_id or self.entropy.id(), "digest")
 
     async def write(self, record: Record) -> None:
@@ -143,7 +152,9 @@ class ControlLab:
     async def create_service(
         self, name: str, *sources: str, **fields: object
     ) -> Stored[ServiceRecord]:
-        """Create a service that uses the primary versions of the secrets in `sources`."""
+        """Create a service that uses the current version of each secret named in `sources`, and
+        return its stored record.
+        """
         draft = build_service_draft(name, *sources, **fields)
         await self.services.create(self.context(), draft)
         found = self.view.service_by_name(name)
@@ -159,7 +170,9 @@ class ControlLab:
     async def join(
         self, name: str, *, key: ec.EllipticCurvePrivateKey | None = None, ready: bool = True
     ) -> NodeId:
-        """Join a node. If `ready`, also record a session between it and the first manager."""
+        """Add a node to the cluster, and return its id. If `ready` is true, also mark the node as
+        connected, so that tasks can be placed on it.
+        """
         request = csr.make_csr(key or csr.new_key())
         reply = await self.enrolment.join_node(
             await self.create_token(), request, name, "127.0.0.1"
@@ -170,7 +183,9 @@ class ControlLab:
         return node_id
 
     async def set_node_state(self, node_id: NodeId, state: NodeState, **fields: object) -> None:
-        """Write a node's status record, as the dispatcher would."""
+        """Store a node's state, such as ready or down, as a manager does when the node's agent
+        connects or disconnects.
+        """
         options = cast("dict[str, Any]", {"manager_id": ManagerId(MANAGER), **fields})
         since = self.clock.now_s()
         await self.write(
@@ -180,7 +195,9 @@ class ControlLab:
     async def report_mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
-        """Record that an agent reported a service's files, by secret name and version."""
+        """Simulate an agent's report of the secrets that it has mounted for `service` on a node.
+        `versions` maps each secret's name to its version number.
+        """
         stored = self.view.service_by_name(service)
         assert stored is not None
         now = self.clock.now_s()
@@ -200,7 +217,9 @@ class ControlLab:
         )
 
     def holder(self, guarded: Callable[[Write], Write] = lambda write: write) -> DutyHolder:
-        """Return the `DutyHolder`, through which this manager runs background jobs."""
+        """Return a `DutyHolder`, which gives a background job this manager's store, clock and
+        identity. The job's writes pass through `guarded`, so a test can observe or change them.
+        """
         identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
         principal = Principal(identity, str(identity), Role.MANAGER)
         return DutyHolder(self.store, self.clock, principal, guarded, lambda: self.alive)
@@ -210,8 +229,8 @@ class ControlLab:
         return PlacementDuty(self.holder())
 
     async def run_rounds(self, duty: PlacementDuty, rounds: int = 3) -> None:
-        """Run the job that assigns tasks to nodes `rounds` times. Three runs usually finish its
-        work.
+        """Run `duty`, the background job that assigns tasks to nodes, `rounds` times. The default
+        is usually enough for it to finish all outstanding work.
         """
         for _ in range(rounds):
             duty.look_again()
@@ -230,7 +249,10 @@ class ControlLab:
         return names
 
     def principal(self, kind: Kind, subject: str, serial: str) -> Principal:
-        """Return the principal that a certificate with this identity and serial authenticates."""
+        """Authenticate a caller whose certificate has this kind, subject and serial number, and
+        return their identity and rights. Raise `Unauthenticated` if the cluster does not accept
+        that certificate.
+        """
         identity = SpiffeId(TRUST_DOMAIN, kind, subject)
         return principal_of(Caller(identity, int(serial, 16), "f", 0.0), self.view)
 
@@ -238,7 +260,9 @@ class ControlLab:
 def build_service_draft(
     name: str, *sources: str, is_global: bool = False, **fields: object
 ) -> ServiceDraft:
-    """Return a service draft that uses the primary versions of the secrets in `sources`."""
+    """Return the request body for creating or updating a service that uses the current version of
+    each secret named in `sources`.
+    """
     references = tuple(ReferenceDraft(source=source) for source in sources)
     options = {
         "name": name,

@@ -15,8 +15,9 @@ from tests.unit.control.lab import MANAGER, ControlLab
 async def begin_incarnation(
     lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False
 ) -> None:
-    """Simulate a backup restore, quorum recovery or store migration. After a restore, nodes need an
-    admin's approval.
+    """Simulate that the cluster's store was just restored from a backup, so every node needs an
+    admin's approval to work again. With `is_restore=False`, simulate a quorum recovery or store
+    migration instead, after which nodes need no approval.
     """
     cluster = lab.view.cluster[CLUSTER_ID].record
     await lab.write(msgspec.structs.replace(cluster, created_at=lab.clock.now_s()))

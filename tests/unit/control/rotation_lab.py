@@ -30,7 +30,9 @@ class RotationLab:
         self.node_id = NodeId("")
 
     async def initialise(self, *, hook: str = "party", every_s: float = EVERY_S) -> None:
-        """Create the node, the secret, its service and its rotation schedule."""
+        """Create the secret `db`, and deliver it to the service `web` on a new node `n1`. Schedule
+        the secret to rotate every `every_s` seconds through the rotation hook named `hook`.
+        """
         control = self.control
         self.node_id = await control.join("n1")
         await control.create_secret("db", b"first")
@@ -42,15 +44,21 @@ class RotationLab:
         await self.scheduled.set_schedule(control.context(), "db", draft)
 
     def duty(self, guarded: Callable[[Write], Write] = lambda write: write) -> RotationDuty:
-        """Return a new rotation job, as on a manager that has just become the leader."""
+        """Return a new instance of the background job that rotates secrets. It remembers nothing of
+        earlier runs, as on a manager that has just become the leader.
+        """
         return RotationDuty(self.control.holder(guarded), self.control.entropy, self.party)
 
     async def start(self, **draft: object) -> str:
-        """Ask for a rotation and return its operation id."""
+        """Request a rotation of the secret `db` with the options in `draft`, and return the id
+        under which its progress can be looked up.
+        """
         return str((await self.request(**draft))["operation"])
 
     async def request(self, name: str = "db", **draft: Any) -> dict[str, Any]:
-        """Request a rotation and return the response."""
+        """Request a rotation of the secret `name` with the options in `draft`, and return the body
+        of the manager's response.
+        """
         body = RotationDraft(**draft) if draft else None
         return (await self.scheduled.start(self.control.context(), name, body)).body
 
@@ -59,17 +67,24 @@ class RotationLab:
         return self.scheduled.inspect(ADMIN, "db", operation)
 
     def findings(self, principal: Principal = ADMIN) -> list[str]:
-        """Return the problems with rotations and revocations that `strongroom status` reports."""
+        """Return the warnings about secret rotations and unrevoked passwords that `strongroom
+        status` would show to the operator `principal`.
+        """
         found = reports.findings(self.control.view, principal, self.control.clock.now_s())
         return [str(row["why"]) for row in found]
 
     async def apply(self) -> None:
-        """Report that the node has the secret's primary version, then advance the rollout."""
+        """Simulate the agent on node `n1` reporting that it has mounted the current version of the
+        secret `db`. Then run the background job that advances rollouts.
+        """
         await self.control.report_mounted("web", self.node_id, {"db": self.secret.primary.number})
         await self.control.run_rounds(self.control.duty())
 
     async def carry_out(self, moves: int = MOVES, step_s: float = 0.0) -> None:
-        """Repeat `moves` times: run the rotation job, deliver the secret, and wait `step_s`."""
+        """Drive a secret rotation forward by `moves` steps. Each step runs the rotation job once,
+        simulates the agent mounting the secret's current version, and advances the test clock by
+        `step_s` seconds.
+        """
         duty = self.duty()
         for _ in range(moves):
             await duty.round()
@@ -86,12 +101,14 @@ class RotationLab:
 
     @property
     def rotation(self) -> RotationRecord:
-        """The newest rotation."""
+        """The stored record of the most recently started secret rotation."""
         found = [stored.record for stored in self.control.view.rotations.values()]
         return max(found, key=lambda record: (record.started_at, record.finished_at is None))
 
     def value(self, number: int | None = None) -> bytes | None:
-        """Return the value of a version, or of the primary."""
+        """Return the decrypted value of version `number` of the secret `db`, by default of its
+        current version. Return None if that value is not in the store.
+        """
         secret_id = SecretId(self.secret.id)
         version = VersionNumber(number or self.secret.primary.number)
         if self.control.view.secret_values.version(secret_id, version) is None:
@@ -99,5 +116,7 @@ class RotationLab:
         return self.control.store.open_value(secret_id, version).reveal()
 
     def state(self, number: int) -> VersionState | None:
-        """Return the state of a version, or None where there is none of that number."""
+        """Return the state of version `number` of the secret `db`, or None if there is no such
+        version.
+        """
         return next((v.state for v in self.secret.versions if v.number == number), None)

@@ -106,7 +106,10 @@ async def test_caller_without_certificate_is_anonymous_and_named_by_address(lab:
 async def test_lagging_manager_cannot_write_for_a_removed_operator(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Each write checks the operator's stored record, so a stale cache cannot authorise it."""
+    """A manager's cache may still list an operator whom another manager has just removed. Each
+    write transaction therefore checks the operator's record in the store, so the removed operator's
+    write fails.
+    """
     context = lab.context(DEPLOYER)
     await second.operators.remove(second.context(), "dan")
     with pytest.raises((Unauthenticated, PermissionDenied)):

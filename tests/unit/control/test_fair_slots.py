@@ -10,7 +10,9 @@ pytestmark = pytest.mark.threat("T-72")
 
 
 def take_all_slots(slots: FairSlots, caller: str, *, preferred: bool = False) -> int:
-    """Take slots for one identity until it is refused, and return how many it got."""
+    """Acquire slots from the concurrency limiter `slots` for `caller` until it refuses. Return the
+    number of slots acquired.
+    """
     count = 0
     while slots.take(caller, preferred=preferred):
         count += 1
@@ -35,7 +37,10 @@ def test_per_caller_limit_applies_however_many_slots_are_free() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=200))
 def test_slots_are_never_overbooked_and_can_all_be_freed(steps: list[tuple[int, bool]]) -> None:
-    """Ten callers take and free slots at random. Callers with odd numbers are preferred."""
+    """Ten callers acquire and release the 16 slots of a concurrency limiter in random order. Four
+    slots are reserved for the preferred (odd-numbered) callers, so the others must never hold more
+    than 12 together.
+    """
     slots, held = FairSlots(16, reserved=4), [0] * 10
     for caller, frees in steps:
         preferred = caller % 2 == 1

@@ -73,8 +73,11 @@ def test_unpaged_list_that_is_too_long_is_refused_not_truncated() -> None:
     )
 
 
-def test_list_response_stays_below_the_clients_size_limit() -> None:
-    """Large entries end a page early, and make an unpaged list fail."""
+def test_list_response_stays_below_the_size_limit_of_the_client() -> None:
+    """A client rejects responses above a fixed size. If list entries are large, the manager
+    therefore returns fewer per page than requested. A request for the whole list at once fails with
+    advice to use pages.
+    """
     view = build_view_with_nodes(20)
     with pytest.raises(InvalidRequest, match="pages"):
         page_of(view.nodes, WHOLE, "", accept_all, build_large_entry)

@@ -20,7 +20,10 @@ from tests.unit.control.lab import ControlLab
 
 @pytest.fixture
 async def stores(tmp_path, seed, monkeypatch):
-    """A store whose format is treated as too old for join token names and for node records."""
+    """A test store in the second-newest format. The fixture pretends that node records and the
+    `name` field of join tokens need the newest format, so that writing either to this store is
+    refused.
+    """
     monkeypatch.setitem(INTRODUCED, NEWEST_FORMAT, {"join-token.name", "node"})
     async with open_sqlite_store(tmp_path, seed, NEWEST_FORMAT - 1) as stores:
         yield stores

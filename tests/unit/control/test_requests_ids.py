@@ -41,7 +41,9 @@ def get_service(lab: ControlLab, name: str = "app") -> ServiceRecord:
 
 
 def get_request_ids(lab: ControlLab) -> dict[int, str]:
-    """Return the request id that is stored with each version of `db`."""
+    """Return a mapping from each version number of the secret `db` to the id of the request that
+    created that version.
+    """
     return {version.number: version.request_id for version in get_secret(lab).versions}
 
 
@@ -96,7 +98,9 @@ async def test_automatic_rollback_stores_no_request_id(lab: ControlLab) -> None:
 
 
 class RequestIdRecorder:
-    """Collects the request ids in the audit entries of a background job's writes."""
+    """Observes a background job's writes to the store, and collects the request ids from their
+    audit entries. Tests use it to check which request the job's work is attributed to.
+    """
 
     def __init__(self) -> None:
         self.request_ids: set[str] = set()
@@ -147,7 +151,7 @@ async def test_rotation_without_request_id_from_an_older_release_completes(rotat
 
 
 def encode_without_request_ids(record: Record) -> bytes:
-    """Return a record as release 0.1.0 writes it."""
+    """Serialise `record` without its `request_id` fields, as release 0.1.0 would have stored it."""
     tree: dict[str, Any] = msgspec.msgpack.decode(encode(record))
     tree.pop("request_id", None)
     for version in tree.get("versions", ()):
@@ -156,7 +160,9 @@ def encode_without_request_ids(record: Record) -> bytes:
 
 
 async def test_request_id_is_optional_in_records_and_adds_a_fixed_size(rotating: RotationLab):
-    """Records of release 0.1.0 lack the id. With padding, the id adds at most 64 bytes."""
+    """Release 0.1.0 stored records without a request id, and they must remain readable. The id must
+    also take little space: at most 64 more bytes per record, after padding for encryption.
+    """
     await rotating.start()
     control = rotating.control
     await control.services.create(control.context(), build_service_draft("red", "db", uid=21_001))

@@ -41,7 +41,9 @@ def get_assignments(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.Service
 
 
 async def place_and_issue(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
-    """Place the service `red` and record its deliveries; return the ids of node and service."""
+    """Create the named secrets and a service `red` that uses them on a new node, and record that
+    the secrets were sent to that node. Return the node's id and the service's id.
+    """
     node_id = await lab.deploy_service(*secrets)
     found = get_assignments(lab, node_id)
     await lab.receipts.ensure(node_id, found.values())
@@ -64,7 +66,9 @@ def get_task_status(lab: DispatchLab) -> TaskStatusRecord:
 async def run_lagging_manager(
     lab: DispatchLab, stores: StoreFixture
 ) -> AsyncIterator[tuple[DispatchLab, WatchedEngine]]:
-    """Run a second manager whose view of the store receives no updates."""
+    """Run a second manager whose cached copy of the store gets no updates, so it misses later
+    writes. Yield that manager and the storage engine wrapper that holds the updates back.
+    """
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
     await store.barrier()
@@ -96,7 +100,9 @@ async def hooked_engine(stores: StoreFixture) -> InterruptedEngine:
 
 @pytest.fixture
 async def hooked_lab(stores: StoreFixture, hooked_engine: InterruptedEngine) -> DispatchLab:
-    """A dispatcher whose storage engine runs a test's callback before each transaction."""
+    """An in-process manager for tests of secret delivery. Its storage engine, `hooked_engine`, runs
+    a callback before each transaction, so a test can inject a failure or a competing write.
+    """
     store = await stores.open("m1", engine=cast("Engine", hooked_engine))
     lab = DispatchLab(stores, store)
     await lab.initialise()
@@ -104,14 +110,19 @@ async def hooked_lab(stores: StoreFixture, hooked_engine: InterruptedEngine) -> 
 
 
 async def ensure_receipts(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[BaseException | None]:
-    """Record deliveries to all nodes concurrently; return each node's exception or None."""
+    """Record, for all `nodes` concurrently, that their assigned secrets are being delivered. Return
+    one item for each node: None if its write succeeded, or else the exception.
+    """
     found = [get_assignments(lab, node_id).values() for node_id in nodes]
     requests = (lab.receipts.ensure(*pair) for pair in zip(nodes, found, strict=True))
     return await asyncio.gather(*requests, return_exceptions=True)
 
 
 async def rotate_with_overlap(lab: DispatchLab) -> tuple[NodeId, SecretId]:
-    """Rotate `db` with an overlap, for a service that also mounts the previous version."""
+    """Deploy a service that mounts both the current and the previous version of the secret `db`.
+    Rotate the secret, keeping the old version valid for 60 seconds. Return the node's id and the
+    secret's id.
+    """
     node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
     await lab.services.update(

@@ -234,8 +234,12 @@ def test_creating_an_incremental_backup_warns_if_an_earlier_backup_is_missing(
 def test_incremental_backup_warns_if_saved_outside_the_directory_of_its_scheduled_base(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
-    """The backup scheduler may delete a base backup unless the incremental backup is in the same
-    directory. An incremental backup saved there gets the same file owner as its base.
+    """An incremental backup is useless without its base backup. The scheduler deletes its old
+    backups unless it finds an incremental backup in the same directory that needs them, so saving
+    one elsewhere is risky.
+
+    An incremental backup that is saved next to its base causes no warning, and gets the same file
+    owner.
     """
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
     base = shutil.copy(WHOLE, tmp_path / "strongroom-m1-2025-01-01T00-00-00Z.backup")
@@ -274,7 +278,9 @@ def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: 
 
 
 def test_incremental_backup_can_be_verified_from_a_named_pipe(run: Run) -> None:
-    """The shell's process substitution, `<(...)`, passes a pipe as a path."""
+    """An operator may supply a backup through the shell's process substitution, `<(...)`. The path
+    is then a pipe, so `backup verify` must not rely on seeking in it or reading it twice.
+    """
     with subprocess.Popen(["cat", INCREMENT], stdout=subprocess.PIPE) as source:
         pipe = f"/dev/fd/{source.stdout.fileno()}"
         done = run("backup", "verify", str(WHOLE), pipe, "--format", "json")

@@ -17,7 +17,10 @@ POLICY = {"canary": 1, "parallelism": 1}
 
 
 def build_rollout(state: str, *tasks: str, step: int = 1, **more: object) -> dict[str, object]:
-    """Return a rollout response. `tasks` are the states of its tasks on n1, n2 and so on."""
+    """Return the API's description of a rollout of the secret `db`, for a fake manager to send.
+    `state` is the state of the whole rollout, and `tasks` has one task state for each of the nodes
+    `n1`, `n2` and so on.
+    """
     targets = [
         {"node": f"n{number}", "service": "web", "state": task, "error": ""}
         for number, task in enumerate(tasks, 1)
@@ -171,7 +174,9 @@ def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
 
 
 def capture_create_request(run: Run, manager: Canned, *words: str) -> object:
-    """Return the body that `service create web` sends."""
+    """Run `strongroom service create web` with the extra arguments `words`, and return the JSON
+    body that it sent to the fake manager.
+    """
     manager.on("POST /v1/services", (201, {"name": "web"}))
     manager.requests.clear()
     assert run("service", "create", "web", *words).code == 0
@@ -239,7 +244,10 @@ _PIECES = re.compile(r"\x1b\[(\d*)([AJ])|([\r\n])|([^\x1b\r\n]+)")
 
 
 class Terminal(io.StringIO):
-    """A fake terminal that supports carriage return, line feed, cursor up and erase to the end."""
+    """A fake terminal that works out what a user would see after a command has redrawn its output.
+    It understands carriage return, line feed, and the escape sequences "cursor up" and "erase to
+    end of screen".
+    """
 
     def isatty(self) -> bool:
         return True

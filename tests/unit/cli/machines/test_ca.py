@@ -13,7 +13,9 @@ WAITING = [
 
 
 def build_authority_list(step: int | None, waiting: object = ()) -> Reply:
-    """Return the response to `GET /v1/authorities` at this step of a CA rotation."""
+    """Return a canned response to `GET /v1/authorities` that shows a CA rotation at step number
+    `step` of 3. `waiting` lists the cluster members that still have to renew their certificates.
+    """
     new = {
         "id": NEW, "role": "workload", "signs": step != 1, "expires_at": "2036-01-01T00:00:00.000Z",
         "step": step, "steps": 3, "step_ends_at": "2026-01-01T10:00:00.000Z", "waiting": waiting,

@@ -30,7 +30,9 @@ KEY = "SRUNLK-1-canary"
 
 @pytest.fixture
 def empty_manager(admin: Canned, authority: ClusterAuthority) -> Canned:
-    """The admin socket of a canned manager that has no cluster yet and accepts `init`."""
+    """A fake manager that belongs to no cluster yet. It responds on its admin socket to the
+    requests that `strongroom init` sends.
+    """
 
     def create_cluster(request: ReceivedRequest) -> tuple[int, Any]:
         reply = build_enrolment_reply(
@@ -131,7 +133,9 @@ def test_init_creates_no_key_if_manager_already_has_a_cluster(
 def test_failed_init_keeps_the_unlock_key_file(
     run: Run, empty_manager: Canned, tmp_path: Path, response: tuple[int, Any]
 ) -> None:
-    """The cluster may have been created with this key, so only the operator may delete it."""
+    """The manager may have created the cluster although `init` reported an error. Deleting the file
+    could then destroy the only key that unlocks the cluster.
+    """
     empty_manager.on("POST /admin/init", response)
     words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
@@ -317,7 +321,9 @@ def test_operator_renew_on_the_admin_socket_replaces_an_expired_client_certifica
 
 @pytest.fixture
 def join_listener(authority: ClusterAuthority) -> Iterator[Canned]:
-    """A fake manager endpoint that enrols the operator bob without a client certificate."""
+    """A fake manager that accepts enrolment requests from clients that have no certificate yet. It
+    responds with a certificate for the operator `bob`.
+    """
     served = authority.issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
 
@@ -376,7 +382,10 @@ def test_enrol_does_not_send_the_token_to_another_cluster(
 def test_enrol_sends_no_token_to_impostor_with_a_copied_trust_bundle(
     run: Run, token: str, authority: ClusterAuthority
 ) -> None:
-    """An impostor can serve the real trust bundle, but has no certificate from its CA."""
+    """The cluster's CA certificates are public, so an impostor can serve a copy of them. Before the
+    client sends its secret enrolment token, it must therefore check that one of those CAs signed
+    the server's own certificate.
+    """
     impostor = ClusterAuthority().issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(impostor.chain_pem, impostor.key_pem, None)) as canned:
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))

@@ -30,8 +30,8 @@ NEW_FIELDS = {"code", "problem", "step", "see"}
 async def unhealthy_cluster(
     tmp_path: Path, clock: ManualClock, seed: int
 ) -> AsyncIterator[InitialisedCluster]:
-    """A cluster with 40 compromised secrets and a failing service, whose node and managers are
-    down.
+    """A cluster with many problems for `strongroom status` to report: 40 compromised secrets, a
+    failing service, and a node and managers that are down.
     """
     async with initialise_cluster(tmp_path, clock, seed) as founded:
         for stored in (build_secret_record(name, 1) for name in NAMES):
@@ -54,7 +54,9 @@ async def read_status(founded: InitialisedCluster, principal: Principal = cluste
 
 @pytest.fixture
 def show_status(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
-    """Run `status` on a terminal without colours."""
+    """A function that runs `strongroom status` against a given API response, and returns the
+    output. It simulates a terminal without colours.
+    """
 
     def show_status(status: Any, *words: str, width: int = 80) -> str:
         manager.on("GET /v1/status", (200, status))
@@ -119,8 +121,8 @@ async def test_status_counts_the_compromised_secrets_that_it_does_not_list(
 async def test_status_shows_the_full_text_of_problems_that_have_no_identifying_code(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
-    """Managers up to 0.4.0 report cluster problems as text, without a code that identifies the kind
-    of problem.
+    """Managers up to release 0.4.0 describe a cluster problem only in text, without a code for its
+    kind. `status` cannot summarise such a problem, so it must print the whole text.
     """
     status = await read_status(unhealthy_cluster)
     del status["exposed"]

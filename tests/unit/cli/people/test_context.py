@@ -172,7 +172,9 @@ def test_relative_xdg_config_home_is_ignored(tmp_path: Path) -> None:
 def test_context_keeps_a_user_supplied_address_that_managers_do_not_advertise(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    """An operator behind NAT cannot reach the addresses that the managers advertise."""
+    """An operator behind NAT cannot reach the addresses that the managers advertise. If those
+    replaced the address that the operator supplied, the next command could not connect.
+    """
     files.save(build_client_context(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/managers", (200, {"managers": [{"api_address": "127.0.0.1:1"}]}))
     assert run("context", "use", "lab", "--manager", manager.endpoint).code == 0

@@ -17,7 +17,9 @@ FIELDS = {"secrets": {"versions": []}, "services": {"spec": SPEC}}
 
 
 def build_paginator(key: str, count: int, most: int = 1_000) -> Callable[[ReceivedRequest], Reply]:
-    """Return a request handler that serves `count` entries, at most `most` per page."""
+    """Return a fake manager's handler for a paginated list of `count` entries. Each response has up
+    to `most` entries in the JSON field `key`.
+    """
     entries = [{"name": f"n{number:05}", **FIELDS.get(key, {})} for number in range(count)]
 
     def respond(request: ReceivedRequest) -> Reply:

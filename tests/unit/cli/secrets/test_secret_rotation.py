@@ -210,8 +210,9 @@ def test_secret_rotate_warns_if_an_old_version_has_not_been_revoked_yet(
 def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """A rotation hook can report that it could not test a login, that sessions opened with the old
-    password remain, or that the account accepts other passwords.
+    """A rotation hook changes a password in an external system, and may succeed with caveats that
+    the operator needs to see. It may have been unable to test a login, sessions opened with the old
+    password may remain, or the account may accept other passwords.
     """
     unchecked = {"checked": False, "reason": "no TLS"}
     rotation = build_status(hook="db", login=unchecked, started_at="2027-01-02")
@@ -285,8 +286,9 @@ def test_secret_update_of_schedule_and_retention_sends_both_changes(
 def test_secret_update_can_lengthen_the_overlap_and_the_rotation_interval_together(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """A manager refuses an overlap period that is too long for the current rotation interval, so
-    `secret update` sends the overlap again after it has set the new interval.
+    """The overlap, during which a replaced version stays valid, must be shorter than the rotation
+    interval. `secret update` sends the new overlap first, so the manager may refuse it as too long
+    for the old interval. The command must then set the interval and send the overlap again.
     """
     refused = (409, {"code": "conflict", "message": "an overlap must be shorter"})
     manager.on("PATCH /v1/secrets/db", refused, (200, {"name": "db"}))

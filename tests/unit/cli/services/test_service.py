@@ -156,7 +156,9 @@ def test_service_update_changes_only_the_fields_of_the_given_flags(
 def test_service_update_refuses_to_set_and_remove_the_same_setting(
     run: Run, manager: Canned, context: Context, words: list[str]
 ) -> None:
-    """If both flags were accepted, the new setting would be lost silently."""
+    """If one flag set an option and another flag removed it in the same command, the new value
+    would be lost silently.
+    """
     stub_service(manager)
     done = run("service", "update", "web", *words)
     assert done.code == 2
@@ -232,7 +234,9 @@ def test_service_update_fails_after_three_version_conflicts(
 def test_service_update_refuses_the_rollback_flag_together_with_other_changes(
     run: Run, manager: Canned, context: Context, words: list[str]
 ) -> None:
-    """A rollback restores a whole spec, so any other change would be lost silently."""
+    """`--rollback` restores all of a service's previous settings, so a change requested by another
+    flag would be lost silently.
+    """
     stub_service(manager)
     done = run("service", "update", "web", "--rollback", *words)
     assert done.code == 1

@@ -54,7 +54,9 @@ async def lab(tmp_path: Path, seed: int) -> AsyncIterator[ApiLab]:
 
 @pytest.fixture
 async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> Command:
-    """A function that runs `strongroom service` on a real API with the services of `EXAMPLES`."""
+    """A function that runs a `strongroom service` subcommand against the real API, and asserts that
+    it succeeds. The services listed in `EXAMPLES` already exist.
+    """
     loop = asyncio.get_running_loop()
 
     def forward(request: ReceivedRequest) -> Reply:
@@ -81,7 +83,9 @@ def get_stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
 
 
 def list_set_fields(value: object, prefix: str) -> Iterator[str]:
-    """Yield the paths of the fields that do not have their default."""
+    """Yield the dotted name of each field of the struct `value` that differs from its default,
+    including fields of nested structs. Each name starts with `prefix`.
+    """
     if isinstance(value, list | tuple):
         for item in value:
             yield from list_set_fields(item, prefix)

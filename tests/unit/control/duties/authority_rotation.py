@@ -57,7 +57,9 @@ class Rotation:
         self.held: dict[str, Credentials] = {}
 
     async def initialise(self) -> None:
-        """Give the manager, the node and the operator a certificate each."""
+        """Join one node to the test cluster, and issue certificates to that node, one manager and
+        one operator.
+        """
         self.node = await self.lab.join("n1")
         for renew in (self.renew_manager, self.renew_node, self.renew_operator):
             await renew()
@@ -76,7 +78,7 @@ class Rotation:
             await self.open_session()
 
     async def open_session(self) -> None:
-        """Record that the node has connected to a manager with its newest certificate."""
+        """Simulate the test's node connecting to a manager with its newest certificate."""
         stored = self.lab.view.nodes.get(self.node)
         assert stored is not None
         await self.lab.set_node_state(self.node, NodeState.READY, serial=stored.record.serials[0])
@@ -93,7 +95,9 @@ class Rotation:
         self.held["operator"] = Credentials(chain, key_to_pem(key), control)
 
     def shake_hands(self, client: Credentials, server: Credentials | None = None) -> SpiffeId:
-        """Run a TLS handshake with `server` (default: the manager), and return its identity."""
+        """Run an in-memory TLS handshake between the credentials `client` and `server`, and return
+        the server's identity. `server` defaults to the manager's current credentials.
+        """
         server = server or self.held["manager"]
         listening = server_context(encode_pem(server.chain), server.key, server.control)
         calling = client_context(client.control, encode_pem(client.chain), client.key)
@@ -105,7 +109,9 @@ class Rotation:
         self.shake_hands(self.held["operator"])
 
     def forge_credentials(self, kind: Kind) -> Credentials:
-        """Return credentials that an attacker could issue with the current authority's key."""
+        """Return forged credentials for a manager, node or operator, depending on `kind`. They are
+        signed with the current CA's private key, as if an attacker had stolen it.
+        """
         (old, *_) = authorities.list_for_role(self.lab.view, CONTROL)
         authority = Authority.from_der(old.record.certificate, old.record.private_key)
         key = new_key()
@@ -121,13 +127,18 @@ class Rotation:
         return "" if found is None else found.record.step.value
 
     def list_awaited_kinds(self) -> Iterable[str]:
-        """Return the kinds of members that must renew before the rotation can continue."""
+        """Return the kind ("manager", "node" or "operator") of each cluster member that must renew
+        its certificate before the CA rotation can continue.
+        """
         alive = {MANAGER}
         found = members_to_renew(self.lab.view, self.lab.clock.now_s(), alive)
         return [member.kind.value for member in found]
 
     async def finish(self) -> None:
-        """Complete the rotation, and check after each renewal that all members can connect."""
+        """Run the remaining steps of the CA rotation, renewing every cluster member's certificate
+        in each step. After each renewal, assert that the node and the operator can still connect to
+        the manager.
+        """
         while self.step():
             for renew in (self.renew_manager, self.renew_operator, self.renew_node):
                 await renew()

@@ -10,7 +10,9 @@ from typing import Any
 
 
 class LineCounter:
-    """Counts the executed lines of the control layer, including repetitions in loops."""
+    """Counts how many source lines of the package `cluster.control` are executed, as a measure of
+    work that does not depend on the machine's speed. A line counts each time it runs.
+    """
 
     def __init__(self) -> None:
         self.run = 0

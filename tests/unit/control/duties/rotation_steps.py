@@ -30,8 +30,9 @@ async def rotate(rotating: RotationLab, **draft: object) -> None:
 
 
 async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
-    """Assert that a secret version is reported as awaiting revocation, and that pruning does not
-    delete it.
+    """Assert that the password in this version of the secret `db` still has to be revoked in the
+    external system, and that the revocation is reported with the status `state`. Also assert that
+    pruning old versions does not delete the password.
     """
     control = rotating.control
     await control.versions.prune(control.context(), "db", Prune(keep=0))
@@ -51,8 +52,8 @@ def assert_only_primary_is_valid(rotating: RotationLab) -> None:
 
 
 async def run_managers(rotating: RotationLab) -> None:
-    """Run the managers' background jobs for secret rotation and task placement, without simulating
-    any agent.
+    """Run the background jobs for secret rotation and task placement ten times. No agent is
+    simulated, so no node confirms that it has received a new version.
     """
     duty = rotating.duty()
     for _ in range(10):
@@ -78,7 +79,9 @@ async def add_task(rotating: RotationLab) -> NodeId:
 
 
 async def rotate_with_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
-    """Rotate to version 2, and keep version 1 valid for `overlap_s` seconds."""
+    """Rotate the secret `db` from version 1 to version 2. The external system keeps accepting the
+    old password for `overlap_s` seconds.
+    """
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
     await rotating.start()
     await rotating.carry_out()

@@ -44,7 +44,7 @@ def build_duty(
 
 
 async def write_records(store: SealedStore, count: int) -> None:
-    """Write one record `count` times, one transaction each."""
+    """Commit `count` transactions to the store, each of which writes the same node record."""
     for number in range(count):
         stored = store.view.nodes.get("n1")
         record = build_node_record("n1", name=f"n1-{number}")

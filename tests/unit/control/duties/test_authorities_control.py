@@ -95,8 +95,9 @@ async def test_manager_can_retry_its_join_request_after_a_ca_rotation(rotation: 
 
 
 async def test_ca_rotation_waits_until_every_member_has_the_new_trust_bundle(rotation: Rotation):
-    """A node is known to have the new trust bundle only once it has connected with its new
-    certificate.
+    """A member that lacks the new CA certificate would reject peers signed by the new CA. Sending
+    it to a node is not enough, as the response may be lost. So the rotation waits until the node
+    connects with the renewed certificate from that same response.
     """
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
@@ -139,8 +140,9 @@ async def test_ca_rotation_does_not_wait_for_removed_members(rotation: Rotation)
 async def test_each_ca_rotation_step_waits_for_a_node_not_yet_readmitted_after_a_restore(
     rotation: Rotation,
 ):
-    """A store restored from an old backup may wrongly show a node's certificate as expired, so a CA
-    rotation must not skip that node.
+    """A CA rotation does not wait for offline nodes whose certificates expired long ago. But a
+    store restored from an old backup may wrongly show a working node's certificate as expired. If
+    the rotation skipped that node, the node would not learn to trust the new CA.
     """
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)

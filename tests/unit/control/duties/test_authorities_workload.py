@@ -44,7 +44,9 @@ class WorkloadRotation:
         self.held: dict[NodeId, ServiceCertificate] = {}
 
     async def initialise(self) -> None:
-        """Place the service and give each of its tasks a certificate."""
+        """Join three nodes, run the service `red` on all of them, and issue it a certificate on
+        each node.
+        """
         self.nodes = [await self.lab.join(f"n{number}") for number in range(3)]
         stored = await self.lab.create_service("red", certificate=True, is_global=True)
         self.service = ServiceId(stored.record.id)
@@ -59,7 +61,7 @@ class WorkloadRotation:
         return AuthorityDuty(self.lab.holder())
 
     async def start(self) -> str:
-        """Start the rotation, and return the new authority's id."""
+        """Start rotating the CA that signs service certificates, and return the new CA's id."""
         response = await self.authorities.rotate(self.lab.context(), WORKLOAD)
         assert response.body["started"] is True
         return str(response.body["id"])
@@ -68,18 +70,22 @@ class WorkloadRotation:
         await self.authorities.update(self.lab.context(), AuthorityUpdate(service_ttl_s=ttl_s))
 
     async def renew(self, node_id: NodeId) -> None:
-        """Give the service a new certificate on a node."""
+        """Issue a new certificate to the test service's instance on the node `node_id`."""
         issuer = ServiceCertificates(self.lab.requests, self.lab.issuer)
         self.held[node_id] = await issuer.issue(node_id, self.service, make_csr(new_key()))
 
     async def renew_all(self) -> None:
-        """Let every node renew, checking after each that all services trust each other."""
+        """Renew the test service's certificate on one node after another. After each renewal,
+        assert that the service's instances still trust each other's certificates.
+        """
         for node_id in self.nodes:
             await self.renew(node_id)
             self.check_trust()
 
     def check_trust(self) -> None:
-        """Check that each service accepts the certificate of every other one."""
+        """Assert that the test service's instance on each node trusts the certificates of its
+        instances on all nodes.
+        """
         for certificate in self.held.values():
             for other in self.held.values():
                 assert is_trusted(certificate.anchors, other.chain[0])
@@ -93,7 +99,7 @@ class WorkloadRotation:
         assert await self.duty.round() == 0.0
 
     def step(self) -> str:
-        """Return the rotation's current step, or "" if no rotation is running."""
+        """Return the name of the CA rotation's current step, or "" if no CA rotation is running."""
         found = find_rotation(self.lab.view, WORKLOAD)
         return "" if found is None else found.record.step.value
 
@@ -111,7 +117,9 @@ def is_trusted(anchors: tuple[bytes, ...], leaf_der: bytes) -> bool:
 
 
 def forge_certificate(lab: ControlLab, stolen: AuthorityRecord) -> tuple[bytes, bytes]:
-    """Return a certificate and key for the service `red`, signed by a stolen authority."""
+    """Return a forged certificate and its private key for the service `red`. It is signed with the
+    key of the CA `stolen`, as an attacker with that key could do.
+    """
     key = new_key()
     leaf = issue_leaf(
         Authority.from_der(stolen.certificate, stolen.private_key),
@@ -232,8 +240,9 @@ async def test_ca_rotation_is_refused_for_a_non_admin_or_an_unknown_kind_of_ca(
 async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
     rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
-    """A service whose certificate came without the new CA's trust anchor would reject peers that
-    the new CA has signed.
+    """A manager that has not yet seen the start of a CA rotation must catch up before it issues a
+    service certificate. Otherwise it would tell the service to trust only the old CA, and the
+    service would reject peers signed by the new CA.
     """
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
@@ -315,8 +324,9 @@ async def test_one_year_certificate_lifetime_is_accepted_only_if_lifetime_valida
 async def test_ca_rotation_waits_for_certificates_signed_before_the_lifetime_was_shortened(
     rotation: WorkloadRotation, is_running: bool
 ) -> None:
-    """If a node's agent is down, its programs keep using a certificate with the earlier, longer
-    lifetime.
+    """Shortening the certificate lifetime does not affect certificates that were already issued,
+    and a service whose agent is down keeps using its old one. A CA rotation that waited only for
+    the new, shorter lifetime would break that service's TLS connections.
     """
     if is_running:
         await rotation.start()
@@ -352,8 +362,9 @@ async def test_changing_the_certificate_lifetime_resets_the_rate_limit_for_renew
 async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
     rotation: WorkloadRotation,
 ) -> None:
-    """A service needs a new certificate at each boot of its node, and gets no files without one.
-    Counting over a long certificate lifetime could therefore block it after reboots.
+    """A service needs a new certificate each time its node boots, and gets no files without one. If
+    the rate limit counted requests over a whole certificate lifetime, such as a week, repeated
+    reboots could leave the service without its secrets for days.
     """
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
     request = rotation.nodes[0], rotation.service, make_csr(new_key())

@@ -28,7 +28,9 @@ HEALTH = HealthDraft(process=True, replace_after_s=AFTER_S)
 async def report_health(
     lab: ControlLab, node: str, healthy: bool | None, service: str = "web"
 ) -> None:
-    """Record the result of the service's health check on a node."""
+    """Store a health check result for `service` on the node named `node`, as if its agent had
+    reported it.
+    """
     stored, found = lab.view.service_by_name(service), lab.view.node_by_name(node)
     assert stored is not None
     assert found is not None
@@ -46,7 +48,9 @@ async def report_health(
 
 
 async def deploy_web(lab: ControlLab, nodes: int, **fields: object) -> PlacementDuty:
-    """Join `nodes` nodes, place the service `web`, and finish its first rollout."""
+    """Join `nodes` nodes, deploy the service `web` with a health check, and mark its rollout as
+    finished. Return the background job that assigns tasks to nodes.
+    """
     for number in range(1, nodes + 1):
         await lab.join(f"n{number}")
     await lab.create_service("web", **{"health": HEALTH, **fields})
@@ -57,7 +61,7 @@ async def deploy_web(lab: ControlLab, nodes: int, **fields: object) -> Placement
 
 
 async def set_rollout_states(lab: ControlLab, *, over: bool) -> None:
-    """Mark every rollout as finished if `over`, and otherwise as paused."""
+    """Mark every stored rollout as finished if `over` is true, or as paused if it is false."""
     for stored in lab.view.rollouts.values():
         await lab.write(
             msgspec.structs.replace(

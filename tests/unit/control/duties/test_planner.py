@@ -24,7 +24,9 @@ from tests.unit.control.duties.counted_lines import LineCounter
 
 
 class Cluster:
-    """A task placement planner on an in-memory store view, which tests fill with records."""
+    """A simulated cluster for testing the planner, which decides on which nodes services run. Tests
+    add nodes and services as in-memory records, without a real store.
+    """
 
     def __init__(self):
         self.view, self.clock, self.alive = View(str.encode), ManualClock(), {"m1", "m2"}
@@ -81,8 +83,10 @@ class Cluster:
         return place(services, nodes, states, tasks, self.clock.now_s(), shared)
 
     def awaiting_nodes(self):
-        """Return the ids of services that should run on every eligible node, but have no task on a
-        node whose manager has just failed.
+        """Return the ids of global services that are waiting for a node to reconnect.
+
+        A global service runs on every eligible node. It counts as waiting if it has no task yet on
+        such a node, and that node's state is unknown because its manager has just failed.
         """
         view = self.view
         statuses = [stored.record for stored in view.node_statuses.values()]

@@ -12,7 +12,9 @@ TIMEOUT_S = 30.0
 
 
 class RecordingDuty:
-    """A fake background job that records, for each run, whether a timeout started it."""
+    """A fake background job that records why each of its runs began: True if its timer expired, and
+    False for any other cause, such as a change to a service.
+    """
 
     def __init__(self, lab: ControlLab, wait_s: float) -> None:
         self.loop = ReconcileLoop(lab.view, changes_of(Kind.SERVICE), self.reconcile)

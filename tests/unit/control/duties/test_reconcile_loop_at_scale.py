@@ -32,7 +32,9 @@ from tests.unit.control.lab import ControlLab
 
 
 class CountedStates(Mapping[str, NodeState]):
-    """A mapping that reports every node as ready, and counts its lookups."""
+    """A mapping from node id to node state, in which every node is ready. It counts lookups, so
+    that a test can measure how much work task placement does.
+    """
 
     def __init__(self, node_ids: list[str]) -> None:
         self._ids = node_ids
@@ -138,7 +140,9 @@ def test_adding_or_removing_replicas_does_not_scan_all_nodes_per_replica(before:
 
 
 async def test_placement_cost_is_linear_in_number_of_unplaceable_services(lab: ControlLab):
-    """Hundreds of services may wait for ever because no node meets their constraints."""
+    """A cluster can accumulate hundreds of services whose constraints no node meets. The placement
+    job has to reconsider them, so a quadratic cost would delay the placement of all other services.
+    """
     await lab.join("n1")
     duty = lab.duty()
     looks: list[int] = []
@@ -157,7 +161,9 @@ async def test_placement_cost_is_linear_in_number_of_unplaceable_services(lab: C
 
 
 def build_secrets() -> list[SecretRecord]:
-    """Return secrets with every combination of version states, some with an expiry."""
+    """Return sample secret records with up to three old versions each, in every combination of the
+    states active and retired. Randomly chosen versions have an expiry time.
+    """
     states = (VersionState.ACTIVE, VersionState.RETIRED)
     draw = random.Random(5)
     found: list[SecretRecord] = []

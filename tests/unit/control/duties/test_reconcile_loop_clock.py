@@ -58,8 +58,9 @@ def test_timeouts_keep_running_if_a_record_has_a_timestamp_in_the_future() -> No
 def test_timeouts_run_steadily_if_a_future_dated_record_gets_a_newer_timestamp(
     newest_s: tuple[float, ...],
 ):
-    """A record with a timestamp in the future gets its own clock for timeouts. If each new
-    timestamp reset that clock, a timeout might never expire.
+    """A wrong clock can write a record whose timestamp is in the future. To avoid waiting until
+    then, background jobs measure that record's timeouts on a separate clock that starts at the
+    timestamp. If each update of the record reset that clock, a timeout might never expire.
     """
     clock = ManualClock()
     times, start_s = RecordClocks(clock), clock.now_s()
@@ -88,7 +89,10 @@ def test_elapsed_time_of_a_future_dated_record_is_forgotten_once_it_is_no_longer
 async def test_staged_rollout_keeps_its_timing_after_the_clock_is_set_back(
     fleet: Fleet, another_holder: bool
 ) -> None:
-    """Timestamps written while the clock was two hours ahead must not stall the rollout."""
+    """If a rollout starts while the clock is two hours fast, its timestamps lie in the future once
+    the clock is corrected. The rollout must still wait only its configured delays, and not two
+    extra hours.
+    """
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     clock.jump(clock.now() + AHEAD)
@@ -134,8 +138,9 @@ async def test_rollout_times_out_on_time_after_the_clock_is_set_back(fleet: Flee
 
 
 async def test_leader_with_a_slow_clock_does_not_shorten_rollout_monitoring(fleet: Fleet) -> None:
-    """A timestamp from a slow clock would make a rollout's health monitoring period seem to have
-    begun earlier. So a leader never writes a timestamp older than those already in the rollout.
+    """A rollout watches each updated task's health for a fixed period. If a leader with a slow
+    clock recorded too early a start for that period, the next leader would end it too soon. So a
+    leader never writes a timestamp older than those already in the rollout.
     """
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)

@@ -31,7 +31,9 @@ PREPARE, RETIRE, ROLLBACK = HookAction.PREPARE, HookAction.RETIRE, HookAction.RO
 
 @pytest.fixture(autouse=True)
 async def keep_nothing(rotating: RotationLab) -> None:
-    """Set `keep=0`, so that an old value is stored only while its revocation is pending."""
+    """Configure the secret `db` to keep no old versions for rollbacks. An old password then stays
+    in the store only until it has been revoked in the external system.
+    """
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
 
 
@@ -114,8 +116,9 @@ async def test_failed_rollback_hook_leaves_a_pending_revocation(
 async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     rotating: RotationLab, by: str
 ) -> None:
-    """The external system may not accept a manually set password, so revoking the old one sooner
-    could leave no password that works.
+    """Setting a secret's value by hand bypasses its rotation hook, so the external system may not
+    accept the new password. Revoking the old password at once could leave none that works, so that
+    waits for the next rotation through the hook.
     """
     control = rotating.control
     await rotate_with_overlap(rotating)
@@ -293,8 +296,9 @@ async def test_extra_passwords_of_an_account_are_reported_until_the_rotation_hoo
 async def test_report_of_extra_passwords_warns_that_their_numbering_is_stale_after_a_rotation(
     rotating: RotationLab,
 ) -> None:
-    """A hook identifies an account's extra passwords by position, such as "number 1 of 2". After a
-    rotation, that position may belong to a password that is in use.
+    """A rotation hook reports an account's unexpected passwords by position, such as "number 1 of
+    2". A later rotation can shift the positions. Without a warning, an operator who removes a
+    password by its reported number could remove the one in use.
     """
     rotating.party.result = HookResult(other_passwords=("number 1 of 2",))
     await rotate(rotating)

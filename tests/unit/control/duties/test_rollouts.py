@@ -53,7 +53,10 @@ async def test_rotation_can_override_the_update_policy_with_a_canary(fleet: Flee
 
 
 async def test_canary_error_rolls_the_secret_back(fleet: Fleet) -> None:
-    """One transaction starts the rollback, restores the old version and retires the new one."""
+    """The canary is the task that gets a new secret version first. If it reports an error, all
+    nodes are assigned the old version again, and the new version is retired. Both happen in the
+    transaction that starts the rollback.
+    """
     await fleet.set_up()
     rollout = await fleet.rotate()
     canary = fleet.find_canary()
@@ -122,7 +125,9 @@ async def test_rollout_rolls_back_when_the_canary_does_not_report_in_time(fleet:
 
 
 async def test_rollout_skips_a_down_node_and_names_it(fleet: Fleet) -> None:
-    """The skipped node gets the new version when it reconnects."""
+    """A node that is down must not block a secret's rollout. The finished rollout reports which
+    node it skipped, and that node gets the new version when it reconnects.
+    """
     await fleet.set_up()
     away = fleet.nodes[0]
     await fleet.lab.set_node_state(away, NodeState.DOWN)
@@ -148,8 +153,9 @@ async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
 async def test_failed_rollout_also_undoes_an_unfinished_rollout_that_it_superseded(
     fleet: Fleet,
 ):
-    """When a new rollout supersedes an unfinished one, a node that was already updated keeps its
-    secret version until the new rollout reaches it.
+    """The rollout of a secret's version 3 starts while version 2 has reached only one node. That
+    node keeps version 2 until its turn comes. If version 3 fails, all nodes must return to version
+    1, the last one that was rolled out completely.
     """
     await fleet.set_up()
     first = await fleet.rotate()

@@ -29,7 +29,9 @@ COUNT = FEW_TARGETS + GROUP
 
 
 class LargeFleet(Fleet):
-    """A fleet with many nodes, in which a rotation is rolled out to one group at a time."""
+    """A test cluster with many nodes, which receive a new secret version in groups of `GROUP`
+    nodes.
+    """
 
     async def begin(self, count=COUNT):
         self.nodes = [f"n{number:04}" for number in range(count)]
@@ -88,7 +90,10 @@ async def large(lab):
 
 
 async def measure_group_cost(directory, seed, count):
-    """Return the store operations and the work needed to update a rollout's third node group."""
+    """Roll out a new secret version to `count` nodes in groups, and measure one step: moving on
+    from the second group to the third. Return that step's counters, such as store transactions and
+    bytes written.
+    """
     directory.mkdir()
     async with open_sqlite_store(directory, seed) as stores:
         engine = CountingEngine(stores.engine)
@@ -159,7 +164,9 @@ async def test_new_leader_resumes_a_rollout_from_its_stored_steps(large, stores)
 @pytest.mark.threat("T-177")
 @pytest.mark.control("T-177", without="cluster/store/rollout_journal.py::next_step_id")
 async def test_write_based_on_outdated_rollout_progress_is_refused(large, monkeypatch):
-    """Otherwise a lagging manager could pause a rollout and forget which nodes were updated."""
+    """Otherwise a manager that pauses a rollout using a stale copy of its record would overwrite
+    newer progress, and the cluster would forget which nodes were already updated.
+    """
     stale = large.lab.view.rollouts[large.id]
     await large.complete_group()
     pause = Write((Replace(stale, replace(stale.record, state=RolloutState.PAUSED)),))

@@ -55,7 +55,10 @@ async def test_old_version_stays_primary_until_the_external_system_has_the_new_p
 
 
 async def test_rotation_is_rolled_back_if_its_prepare_hook_fails(rotating: RotationLab) -> None:
-    """A hook call that seems to fail may have changed the password and only lost its response."""
+    """The hook's `prepare` call adds the new password to the external system. A call that seems to
+    fail may have done so and only lost its response. Without a rollback, that unused password would
+    stay valid.
+    """
     rotating.party.lost.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=30, step_s=10)
@@ -189,7 +192,9 @@ async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> No
 
 
 async def set_canary_policy(rotating: RotationLab, action: FailureAction) -> None:
-    """Give the service `web` an update policy with one canary and this failure action."""
+    """Configure the service `web` to try each change on one task (the canary) first. `action` says
+    what a rollout does if a task fails.
+    """
     control = rotating.control
     draft = build_service_draft("web", "db", update=UpdateDraft(canary=1, on_failure=action))
     await control.services.update(control.context(), "web", draft)

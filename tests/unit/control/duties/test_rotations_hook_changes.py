@@ -41,7 +41,10 @@ def list_pending_revocations(rotating: RotationLab) -> list[tuple[int, str, str]
 async def test_reattached_rotation_hook_revokes_the_old_passwords_that_it_set(
     rotating: RotationLab, moves: int
 ):
-    """A hook can be detached from its secret at any step of a rotation, so several are tried."""
+    """While a secret's rotation hook is detached, nothing can revoke the passwords that it set in
+    the external system. The cluster must remember them until the hook is attached again, or they
+    would stay valid for ever. The cases detach the hook at different steps of a rotation.
+    """
     await rotating.start(overlap_s=HOUR_S)
     await rotating.carry_out(moves)
     await set_hook(rotating, "")

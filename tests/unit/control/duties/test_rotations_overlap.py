@@ -200,7 +200,10 @@ async def test_concurrent_rotations_on_two_managers_get_different_versions(
 
 
 async def test_staged_rollout_keeps_the_old_version_beyond_its_overlap_period(lab: ControlLab):
-    """Tasks that are not updated yet need the old version, and so does a rollback."""
+    """A replaced secret version is normally retired when its overlap period ends. During a gradual
+    rollout it must stay available, because tasks that are not updated yet still use it, and a
+    rollback would need it.
+    """
     await lab.join("n1")
     await lab.create_secret("db", b"1")
     await lab.create_service("web", "db", update=UpdateDraft(canary=1))

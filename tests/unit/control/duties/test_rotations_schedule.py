@@ -92,7 +92,9 @@ async def test_old_password_is_still_revoked_while_a_scheduled_rotation_waits_fo
 
 
 async def run_failing_rotation(rotating: RotationLab) -> float:
-    """Let a rotation fail, and return the time until the next scheduled rotation."""
+    """Run a secret rotation that the test has set up to fail, and assert that it fails. Return the
+    number of seconds until the next scheduled attempt.
+    """
     await rotating.carry_out(moves=20, step_s=20)
     assert rotating.rotation.step is RotationStep.FAILED
     return rotating.secret.schedule.next_at - rotating.control.clock.now_s()

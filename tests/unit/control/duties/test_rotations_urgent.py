@@ -23,7 +23,10 @@ from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 async def test_urgent_rotation_revokes_all_earlier_passwords(
     rotating: RotationLab, moves: int
 ) -> None:
-    """An urgent rotation can be requested at any step of a running one, so several are tried."""
+    """After a leak, an operator requests an urgent rotation, which gives old passwords no grace
+    period. Only the newest password may work afterwards, even if an ordinary rotation was in
+    progress. The cases interrupt that ordinary rotation at different steps.
+    """
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves)
@@ -56,8 +59,9 @@ async def test_urgent_rotation_completes_even_if_requested_during_a_rollback(
 async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A leaked version that was already replaced may still be valid for its overlap period, so an
-    urgent rotation must revoke it too.
+    """After an ordinary rotation, the replaced password stays valid for an overlap period. If that
+    password leaks, an urgent rotation must end the period early. Revoking only the current password
+    would leave the leaked one working.
     """
 
     async def is_accepted_afterwards() -> bool:
@@ -75,7 +79,10 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
 async def test_overlap_period_of_an_old_password_ends_before_another_password_is_added(
     rotating: RotationLab,
 ):
-    """An external system may allow only two passwords per account, so a third would not fit."""
+    """An external system may allow only two passwords per account. If the previous password is
+    still valid alongside the current one, a rotation must revoke it first to make room for the new
+    one.
+    """
     await rotate_with_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.carry_out()

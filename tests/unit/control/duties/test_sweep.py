@@ -158,7 +158,10 @@ def test_cleanup_deletes_the_oldest_request_records_when_there_are_too_many() ->
 
 
 async def test_finished_rollouts_are_pruned_by_end_time_not_start_time(lab: ControlLab) -> None:
-    """A client that waits for a long rollout must still find it after many short ones ended."""
+    """Only a limited number of finished rollouts is kept. If those that started first were deleted
+    first, a long rollout could vanish as soon as it ended, before a waiting client had read its
+    result.
+    """
     long = RolloutRecord(
         id="long", what=RolloutKind.SERVICE, name="web", targets=(), started_at=0.0, started_by="t"
     )
@@ -173,8 +176,9 @@ async def test_finished_rollouts_are_pruned_by_end_time_not_start_time(lab: Cont
 
 
 class RetirementRunner:
-    """Runs the job that retires old secret versions, records its audit entries, and can make its
-    writes fail.
+    """A test driver for the background job that retires old secret versions. It collects the text
+    of the job's audit entries in `details`. While `fails` is true, the job's writes raise
+    `Unavailable`.
     """
 
     def __init__(self, lab: ControlLab) -> None:
@@ -219,7 +223,9 @@ async def test_job_that_retires_versions_runs_again_when_the_next_overlap_period
 async def test_expiry_warning_is_audited_only_once_even_if_the_leader_changes(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    """The warning that a secret will soon expire is repeated only if its expiry date changes."""
+    """The leading manager writes a warning to the audit log when a secret is about to expire. A new
+    leader must not repeat that warning, unless the secret's expiry date has changed.
+    """
     terms = VersionTerms(expires_in_s=10.0)
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), terms)
     await runner.retirement.round()

@@ -19,7 +19,9 @@ async def lab(stores: StoreFixture) -> DispatchLab:
 
 
 async def deliver(lab: DispatchLab, node_id: NodeId, *, ack: bool = True) -> None:
-    """Record the delivery of a node's assigned secrets. If `ack`, also acknowledge them."""
+    """Record in the store that a node was sent all the secrets of its services. If `ack` is true,
+    also simulate the agent's confirmation that it has received them.
+    """
     assigned = assignments_of(lab.view, node_id)
     await lab.receipts.ensure(node_id, assigned.values())
     if ack:

@@ -16,7 +16,9 @@ OVERLAP = VersionTerms(overlap_s=600.0)
 
 
 class FakeRotations:
-    """A fake rotation scheduler that rotates a secret immediately, once per request id."""
+    """A fake rotation scheduler that rotates a secret immediately instead of in the background. A
+    resent request with the same id does not rotate it again.
+    """
 
     def __init__(self, lab: DispatchLab) -> None:
         self._lab = lab
@@ -24,7 +26,9 @@ class FakeRotations:
         self.refuse = False
 
     async def start(self, context: RequestContext, name: str) -> Result:
-        """Rotate the secret immediately, or raise `Unavailable` if `refuse` is set."""
+        """Give the secret `name` a new value immediately. If the test has set `self.refuse`, raise
+        `Unavailable` instead.
+        """
         self.requests.append((name, context.request_id))
         if self.refuse:
             raise Unavailable("the hook cannot be reached")
@@ -45,7 +49,9 @@ async def rotate(lab: ControlLab, value: bytes, terms: VersionTerms | None = Non
 
 
 def get_version_states(lab: ControlLab) -> dict[int, str]:
-    """Return the state of each version of `db`, or "destroyed" if its value is gone."""
+    """Return a mapping from each version number of the secret `db` to that version's state. A
+    version whose value has been deleted is shown as "destroyed".
+    """
     shown: Any = lab.versions.list(AUDITOR, "db")
     return {
         row["number"]: "destroyed" if row["value"] == "destroyed" else row["state"]

@@ -48,7 +48,9 @@ class TeamLab:
         await self.lab.create_secret("red-db", **RED)
 
     def get_principal(self, name: str) -> Principal:
-        """Return the operator's principal, with their current rights."""
+        """Authenticate the operator `name`, and return a `Principal` with the rights that their
+        teams give them at this moment.
+        """
         return self.lab.principal(Kind.OPERATOR, name, "1")
 
     async def update_team(self, keep: bool = False, **change: Any) -> None:

@@ -17,7 +17,9 @@ YEAR = timedelta(days=365)
 
 
 async def renew_at(lab: ControlLab, when: datetime) -> bool:
-    """Run the renewal of intermediate CAs at the time `when`; return whether any was renewed."""
+    """Set the clock to `when`, and run the job that renews intermediate CA certificates before they
+    expire. Return whether it renewed any.
+    """
     lab.clock.jump(when)
     before = trust_bundle(lab.view)
     await renew_authorities(lab.store, LOCAL_ROOT, lab.clock, lab.entropy)

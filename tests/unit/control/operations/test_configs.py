@@ -244,7 +244,10 @@ async def test_config_in_use_cannot_be_removed(lab: ControlLab) -> None:
 async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """The two requests may reach different managers, neither of which sees the other's write."""
+    """One manager may remove a config while another creates a service that uses it, before either
+    sees the other's write. If both succeeded, the service would refer to a config that does not
+    exist.
+    """
     for number in range(5):
         name = f"plain{number}"
         await create_config(lab, name)
@@ -342,8 +345,9 @@ def build_reference(name: str, **fields: object) -> ReferenceDraft:
 
 @pytest.mark.threat("T-81")
 async def test_service_must_attach_every_secret_that_its_template_inserts(lab: ControlLab) -> None:
-    """Creating or updating a service fails if it lacks a secret that its template refers to,
-    whether by secret name or by file name.
+    """A template is a config with placeholders, which are filled from the service's own secrets by
+    secret name or file name. If a placeholder matches none of them, the file could not be rendered,
+    so creating or updating the service is refused.
     """
     await create_template(lab, b'{{ secret "pw" }} {{ secret "api" | json }} {{ secret "pw" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
@@ -362,9 +366,10 @@ async def test_service_must_attach_every_secret_that_its_template_inserts(lab: C
         )
 
 
-async def test_template_cannot_insert_a_services_tls_certificate_files(lab: ControlLab) -> None:
-    """The error must not advise attaching a secret named `tls.key`, because a service with a
-    certificate cannot have one.
+async def test_template_cannot_insert_the_tls_certificate_files_of_its_service(lab: ControlLab):
+    """If a template refers to an unknown secret, the error normally advises attaching that secret.
+    For `tls.key` in a service with a certificate, this advice would fail, because the file name is
+    taken. The error points to the key file's path instead.
     """
     await create_template(lab, b'{{ secret "tls.key" }}')
     references = (build_reference("app.conf", config=True),)
@@ -386,8 +391,9 @@ async def test_secret_placeholder_in_a_template_is_not_filled_by_a_config_of_the
 
 @pytest.mark.threat("T-81")
 async def test_service_must_attach_every_config_that_its_template_inserts(lab: ControlLab) -> None:
-    """A template's config placeholder needs an ordinary config. Neither a secret of the same name
-    nor another template can fill it.
+    """A template can include another config with `{{ config "NAME" }}`. The file can be rendered
+    only if the service also has that config, so the service is refused otherwise. Neither a secret
+    of that name nor another template is accepted in its place.
     """
     await create_template(lab, b'{{ config "plain" }} {{ config "ca" }} {{ secret "plain" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")

@@ -128,7 +128,10 @@ PATHS = ("../../manager/m1", "n1/../admin", "/spire/agent", "%2e%2e%2fm1", "..")
 @pytest.mark.threat("T-11")
 @pytest.mark.parametrize("path", PATHS)
 async def test_path_traversal_in_token_or_node_name_is_refused(lab: ControlLab, path: str) -> None:
-    """Node ids are random, so neither the token nor the name can influence an identity."""
+    """A node's identity contains a path, so an attacker might put `../` in a join token or node
+    name to obtain another identity. Both are refused. As a second defence, the identity uses a
+    random id that depends on neither.
+    """
     token = await lab.create_token()
     prefix, digest_and_more = token.format()[:8], token.format()[8:].split("-")
     for position in range(3):
@@ -265,7 +268,9 @@ async def test_removed_node_gets_evicted_error_and_cannot_renew(lab: ControlLab)
 
 
 class OfflineNode:
-    """A node that has been offline, and still has its old key and certificate."""
+    """A simulated node that joins the cluster and goes offline. It can later use its old key and
+    certificate to ask for a new certificate.
+    """
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -302,8 +307,11 @@ async def test_node_can_renew_an_expired_certificate_within_the_grace_period(lab
 async def test_node_can_renew_a_certificate_that_expired_during_a_long_cluster_outage(
     lab: ControlLab, is_recorded: bool
 ) -> None:
-    """An outage extends the grace period for renewal even before the manager has recorded the
-    outage. That case arises if the manager's clock is corrected after it has started.
+    """A node may renew an expired certificate only within a grace period. A cluster outage extends
+    that period, because the node had no chance to renew.
+
+    The extension must apply even before the manager has recorded the outage, as happens if its
+    clock is corrected after it has started.
     """
     away = OfflineNode(lab)
     await away.join()
@@ -340,7 +348,10 @@ async def test_returning_node_is_refused_with_a_wrong_key_or_a_superseded_certif
 async def test_without_the_signature_check_an_expired_certificate_is_renewed_without_its_key(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Certificates are public, so a node must prove that it has the matching private key."""
+    """Certificates are public, so a node that renews an expired one must sign its request with the
+    matching private key. The test shows that a request signed with another key is refused, and then
+    disables the signature check to prove that this check caused the refusal.
+    """
     away = OfflineNode(lab)
     await away.join()
     request = csr.make_csr(csr.new_key())
@@ -359,7 +370,10 @@ async def test_without_the_signature_check_an_expired_certificate_is_renewed_wit
 
 @pytest.mark.threat("T-28")
 async def test_offline_node_cannot_rejoin_with_a_forged_certificate(lab: ControlLab) -> None:
-    """An attacker with the old key can self-sign a copy of the certificate with a later expiry."""
+    """A node whose certificate expired too long ago may not rejoin. An attacker with that node's
+    key could self-sign a copy of the certificate with a later expiry date, so the manager must not
+    trust a date that its CA did not sign.
+    """
     away = OfflineNode(lab)
     await away.join()
     lab.clock.advance(timedelta(days=9))
@@ -433,7 +447,9 @@ async def test_operator_can_enrol_only_once_and_can_then_renew_their_certificate
 
 
 async def test_operator_removal_lists_the_join_tokens_that_they_created(lab: ControlLab) -> None:
-    """Such tokens stay valid for up to 30 days, so the admin must decide whether to remove them."""
+    """Join tokens stay valid for up to 30 days, even after their creator is removed. The admin
+    needs the list to decide which to delete, as the former operator could still use them.
+    """
     await lab.create_token()
     response = await lab.operators.remove(lab.context(), "ada")
     (left,) = lab.view.join_tokens

@@ -18,7 +18,9 @@ from tests.unit.control.lab import ADMIN, AUDITOR
 
 
 class Node:
-    """The node `n1`, with its most recent key and certificate."""
+    """A simulated node named `n1`, for tests of readmission after a restore. It keeps its latest
+    key and certificate, as an agent would.
+    """
 
     def __init__(self, lab, key, reply):
         self.lab, self.key, self.id = lab, key, reply["node_id"]

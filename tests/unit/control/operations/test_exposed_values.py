@@ -65,7 +65,9 @@ async def create_secret(lab: DispatchLab, name: str, value: bytes, by: Principal
 
 
 async def prune(lab: DispatchLab, keep: int = 0) -> object:
-    """Prune the old versions of `db`, and return the numbers of the destroyed ones."""
+    """Destroy the old versions of the secret `db` except for the newest `keep`, and return the
+    destroyed version numbers.
+    """
     return (await lab.versions.prune(lab.context(), "db", Prune(keep=keep))).body["destroyed"]
 
 
@@ -74,8 +76,9 @@ def get_exposure_warning(lab: DispatchLab, name: str = "db") -> object:
 
 
 def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
-    """Return how many secret versions that the node received are still valid, and which secrets its
-    eviction would have to rotate.
+    """Return what a thief would gain from the test's node, as a pair. The first item counts the
+    secret versions that the node received and that are still valid. The second names the secrets
+    that must be rotated if the node is evicted.
     """
     shown: dict[str, Any] = lab.exposure.of_node(AUDITOR, NODE)
     assert sum(row["live"] for row in shown["receipts"]) == shown["live"]
@@ -140,8 +143,9 @@ async def test_value_leaked_before_an_upgrade_is_still_recognised_after_its_vers
 async def test_undelivered_version_counts_as_compromised_if_it_has_a_compromised_value(
     lab: DispatchLab,
 ):
-    """A thief knows the value, whichever version carries it. So `node exposure` counts such a
-    version, and a rollback to it gives a warning.
+    """A new secret version may repeat a value that was stolen from a node. The thief then knows it,
+    although that version never reached the node. So `node exposure` must count the version, and a
+    rollback to it must give a warning.
     """
     await rotate(lab, STOLEN + b"\n")
     await prune(lab, keep=5)
@@ -158,7 +162,9 @@ async def test_undelivered_version_counts_as_compromised_if_it_has_a_compromised
 async def test_new_secret_that_reuses_a_compromised_value_is_flagged_as_compromised(
     lab: DispatchLab,
 ):
-    """Docker clients rotate a secret by creating a new one, so new secrets are checked too."""
+    """Docker clients replace a secret by creating a new one instead of adding a version. If only
+    new versions were checked, a stolen value could come back into use without a warning.
+    """
     await evict(lab)
     await lab.services.remove(lab.context(), "red")
     await lab.run_rounds(lab.duty())

@@ -141,7 +141,10 @@ async def test_invalid_or_excess_unlock_keys_are_refused(cluster: InitialisedClu
 async def test_unlock_key_cannot_be_added_before_the_current_key_is_recorded(
     cluster: InitialisedCluster,
 ):
-    """Otherwise the cluster would forget the only key that can unlock its managers."""
+    """The store's list of unlock keys may still be empty, although the managers already use a key.
+    If a new key were added first, it would be the list's only entry, and the cluster would forget
+    the key that unlocks its managers.
+    """
     stored = cluster.store.view.cluster.rows[CLUSTER_ID]
     empty = msgspec.structs.replace(stored.record, unlock_keys=())
     await cluster.store.commit(Write((Replace(stored, empty),)))

@@ -27,8 +27,9 @@ ADDRESSES = ManagerAddresses("127.0.0.2:7443", "m2.example:7444", "127.0.0.2:238
 
 
 class JoiningManager:
-    """A manager that asks to join, and records each public key for which the cluster's keys were
-    encrypted.
+    """A simulated new manager that asks to join the cluster. On a join, the cluster encrypts its
+    keys with the newcomer's public key. `sealed_for` lists the public keys used, so tests can see
+    whether the cluster's keys were handed out.
     """
 
     def __init__(self, lab: ControlLab, token: JoinToken) -> None:
@@ -132,11 +133,12 @@ async def test_manager_certificate_contains_its_host_name_and_ip_address(
     assert [str(ip) for ip in names.get_values_for_type(x509.IPAddress)] == ["127.0.0.2"]
 
 
-async def test_join_from_another_managers_address_is_refused_until_its_removal(
+async def test_manager_cannot_join_at_an_address_until_the_manager_that_has_it_is_removed(
     lab: ControlLab, joiner: JoiningManager
 ) -> None:
-    """Until it is removed, the old manager is still the etcd member at that address. The refused
-    join does not use up its token.
+    """Two etcd members cannot share an address, and a manager stays an etcd member until its
+    removal is complete. The refusal does not use up the new manager's join token, so it can try
+    again afterwards.
     """
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))

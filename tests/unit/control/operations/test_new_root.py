@@ -23,7 +23,9 @@ from tests.unit.control.lab import ADMIN, TRUST_DOMAIN
 
 
 class RootRotation(Rotation):
-    """A CA rotation whose node verifies each new certificate and bundle as a real agent does."""
+    """Drives a rotation of the root CA. Its simulated node checks each new certificate and trust
+    bundle with the real agent's code.
+    """
 
     identity = None
 
@@ -45,7 +47,10 @@ class RootRotation(Rotation):
         return ca.Authority.from_der(record.certificate, record.private_key)
 
     def offer(self, signer, bundle):
-        """Offer the node a trust bundle, and a certificate that `signer` has issued."""
+        """Give the simulated node the trust bundle `bundle` and a new certificate signed by the CA
+        `signer`. Return the node's updated identity, or raise an error if the agent's checks reject
+        them.
+        """
         key, lab = new_key(), self.lab
         leaf = ca.issue_leaf(
             signer, key.public_key(), self.identity.id, timedelta(days=1), lab.clock, lab.entropy

@@ -37,7 +37,9 @@ both_formats = pytest.mark.parametrize("rotating", [FORMAT_2, FORMAT_3], indirec
 async def rotating(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[RotationLab]:
-    """A secret with a rotation hook and a one-hour overlap. Node `n1` has its version 1."""
+    """A test cluster whose node `n1` has received version 1 of the secret `db`. The secret has a
+    rotation hook, and a replaced version stays valid for one hour.
+    """
     async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
         lab = DispatchLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -49,7 +51,10 @@ async def rotating(
 
 
 async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> dict[str, Any]:
-    """Evict `n1`, run the background jobs, and return what the eviction reports for the secret."""
+    """Evict the node `n1` as compromised, and run the background jobs `moves` times to rotate its
+    secret `db`. Return that secret's entry in the node's exposure report, which says whether it
+    still needs rotating.
+    """
     lab = rotating.control
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
     await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
@@ -65,7 +70,10 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
 @both_formats
 @pytest.mark.parametrize("moves", [0, 2, 3, 6])
 async def test_eviction_revokes_every_password_that_the_node_had(rotating: RotationLab, moves: int):
-    """Revocation must be immediate, even if the node is evicted in the middle of a rotation."""
+    """A node is evicted because it is compromised, so its passwords must stop working without the
+    usual grace period. If a rotation is in progress, the node may know both the old and the new
+    password, and both must be revoked.
+    """
     await rotating.start()
     await rotating.carry_out(moves)
     await deliver(rotating.control, rotating.node_id)
@@ -163,7 +171,11 @@ async def test_rotation_overlap_option_is_refused_until_a_cluster_upgrade_is_fin
 async def test_eviction_warns_if_the_hook_needed_to_revoke_a_password_was_removed_or_replaced(
     rotating: RotationLab, hook: str | None
 ) -> None:
-    """The case `hook=None` removes the secret's rotation schedule together with its hook."""
+    """Only the rotation hook that set a password can revoke it. If the secret no longer has that
+    hook, the evicted node's password still works, and the operator must be told.
+
+    In the case `hook=None`, the hook is removed together with the secret's rotation schedule.
+    """
     lab = rotating.control
     await rotate_with_overlap(rotating)
     await deliver(lab, rotating.node_id)

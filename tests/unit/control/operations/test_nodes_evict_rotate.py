@@ -28,7 +28,7 @@ async def lab(stores: StoreFixture) -> DispatchLab:
 
 
 async def join_node_with_secrets(lab: DispatchLab, *secrets: str) -> NodeId:
-    """Join a node, deliver these secrets to it, and return its id."""
+    """Create the named secrets, deliver them to a new node, and return the node's id."""
     node_id = await lab.deploy_service(*secrets)
     await deliver(lab, node_id)
     return node_id

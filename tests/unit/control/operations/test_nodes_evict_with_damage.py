@@ -22,8 +22,8 @@ RECEIPTS = (Kind.RECEIPT, Kind.DELIVERY)
 
 @pytest.fixture
 async def rotating(stores: StoreFixture) -> RotationLab:
-    """A cluster whose node `n1` has received `db` (with a rotation hook) and `key` (without a
-    schedule).
+    """A test cluster whose node `n1` has received two secrets. The secret `db` is rotated
+    automatically through a hook, while the secret `key` can only be rotated by hand.
     """
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
@@ -37,8 +37,9 @@ async def rotating(stores: StoreFixture) -> RotationLab:
 
 
 async def damage_record(rotating: RotationLab, kind: Kind) -> None:
-    """Corrupt one record of this kind, preferring one that belongs to the node or to the secret
-    named `key`.
+    """Write garbage into the store as a record of type `kind`. Where the type allows, overwrite the
+    record of the secret `key`, of the service that uses it, or of that service's task or node
+    status. For other types, add a corrupt record with a made-up id.
     """
     lab = rotating.control
     secret, service = lab.view.secret_by_name("key").record, lab.view.service_by_name("api").record

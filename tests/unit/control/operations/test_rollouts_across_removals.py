@@ -45,9 +45,10 @@ async def test_reusing_the_name_of_a_removed_secret_does_not_reveal_its_rollout(
 
 
 @pytest.mark.threat("T-66")
-async def test_secret_rollout_hides_other_teams_service_names_and_errors(fleet: Fleet) -> None:
-    """An admin can attach one team's secret to another team's service, so one rollout can involve
-    both teams.
+async def test_secret_rollout_hides_the_service_names_and_errors_of_other_teams(fleet: Fleet):
+    """An admin can attach one team's secret to another team's service. The secret's owners may then
+    watch a rollout that includes that service, but must not learn its name or error messages from
+    it.
     """
     await fleet.set_up(labels=BLUE)
     await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", LabelChange(add=RED))

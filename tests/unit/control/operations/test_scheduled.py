@@ -71,7 +71,9 @@ async def test_rotation_schedule_rotates_again_after_a_failed_rotation(rotating:
 async def test_generated_values_match_the_format_given_in_the_rotation_schedule_or_request(
     rotating: RotationLab,
 ):
-    """A format can put fixed text around a random part. The rotation hook receives all of it."""
+    """A format such as `key-{h:32}` puts fixed text around a random part. The rotation hook must
+    receive the whole generated value, including the fixed text.
+    """
     control = rotating.control
     draft = ScheduleDraft(generator='{"password": "{b:32}"}')
     await rotating.scheduled.set_schedule(control.context(), "db", draft)
@@ -87,8 +89,8 @@ async def test_generated_values_match_the_format_given_in_the_rotation_schedule_
 async def test_database_rotation_hook_cannot_be_combined_with_a_custom_value_format(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A format puts fixed text around a random password, and the hook would set all of that as the
-    database password.
+    """A custom format such as `pw-{b:32}` puts fixed text around a random password. A database hook
+    cannot tell the two apart, and would wrongly set the whole text as the password.
     """
     monkeypatch.setattr(rotating.party, "listed", lambda: [("party", "postgresql", "")])
     with pytest.raises(InvalidRequest, match="'party' makes the whole value a password"):
@@ -208,7 +210,9 @@ async def test_overlap_period_longer_than_the_interval_is_refused(rotating: Rota
 async def test_secret_update_refuses_an_overlap_period_as_long_as_the_rotation_interval(
     rotating: RotationLab,
 ) -> None:
-    """Otherwise active versions would accumulate until scheduled rotations fail."""
+    """The overlap period is how long a replaced version stays valid. If it did not end before the
+    next rotation, valid versions would accumulate until scheduled rotations fail.
+    """
     every_s = rotating.secret.schedule.every_s if rotating.secret.schedule else 0.0
     assert every_s
     context, versions = rotating.control.context(), rotating.control.versions
@@ -218,7 +222,10 @@ async def test_secret_update_refuses_an_overlap_period_as_long_as_the_rotation_i
 
 
 async def test_deployer_cannot_set_a_rotation_hook(rotating: RotationLab) -> None:
-    """Hooks run with the manager's rights. The refusal does not reveal whether a hook exists."""
+    """A rotation hook runs with the manager's privileges, which an operator in the deployer role
+    must not gain. Known and unknown hook names are both denied, so the deployer cannot find out
+    which hooks exist.
+    """
     rotating.party.unknown.add("unknown")
     control = rotating.control
     await control.create_secret("red", b"v", team="red")

@@ -19,7 +19,9 @@ TYPED = b"'; text of an operator's; --"
 
 @pytest.fixture
 async def reds(rotating: RotationLab) -> RotationLab:
-    """A secret with a rotation hook, labelled so that team red's deployer controls it."""
+    """A test cluster whose secret `db` has a rotation hook and the label `team=red`. The label lets
+    the deployer of team red manage the secret.
+    """
     await rotating.control.secrets.set_labels(
         rotating.control.context(), "db", LabelChange(add={"team": "red"})
     )
@@ -75,11 +77,12 @@ async def test_setting_a_value_manually_warns_that_the_rotation_hook_was_not_cal
     assert response.body["hook_not_called"] == "party"
 
 
-async def test_deployer_rolls_a_secret_with_a_rotation_hook_back_by_only_one_version(
+async def test_deployer_can_roll_back_only_one_version_if_the_secret_has_a_rotation_hook(
     reds: RotationLab,
 ):
-    """A deployer must not choose what a rotation hook receives. The hook already knows the previous
-    version, but perhaps not older ones.
+    """A rotation hook runs with the manager's privileges and receives the secret's value, so a
+    deployer must not be able to choose that value. Returning to the previous version is safe,
+    because the hook has already seen it. An older version may hold a value that the hook never saw.
     """
     context = reds.control.context
     await reds.control.versions.update(context(), "db", VersionTerms(keep=9))
@@ -94,8 +97,9 @@ async def test_deployer_rolls_a_secret_with_a_rotation_hook_back_by_only_one_ver
 
 
 async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook(reds: RotationLab):
-    """An admin's manual rotation bypasses the hook, so a deployer may not undo it, even while its
-    rollout is still running.
+    """Only an admin may change a secret's value without going through its rotation hook. Undoing an
+    admin's manual change would bypass the hook too, so a deployer is refused, even while that
+    change is still being rolled out.
     """
     context = reds.control.context
     slowly = PolicyChange(parallelism=1, monitor_s=60.0)
@@ -115,8 +119,9 @@ async def test_deployer_cannot_remove_a_schedule_that_has_a_rotation_hook(reds: 
 
 
 async def test_removing_a_schedule_keeps_the_rotation_hook_by_default(reds: RotationLab) -> None:
-    """Without its hook, a later rotation would change the password in the services' files, but not
-    in the system that checks it.
+    """A secret can still be rotated on request after its schedule is removed. If its hook were gone
+    too, that rotation would give services a new password that the external system, such as a
+    database, does not accept.
     """
     context = reds.control.context
     await reds.scheduled.remove_schedule(context(), "db")

@@ -230,7 +230,10 @@ async def test_secret_cannot_be_removed_while_a_task_of_a_removed_service_still_
 async def test_concurrent_secret_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """The two requests may reach different managers, neither of which sees the other's write."""
+    """One manager may remove a secret while another creates a service that uses it, before either
+    sees the other's write. If both succeeded, the service would refer to a secret that does not
+    exist.
+    """
     for number in range(5):
         name = f"db{number}"
         await lab.create_secret(name)

@@ -28,8 +28,13 @@ async def create_red_secret_and_service(lab: ControlLab) -> None:
     await lab.create_service("web", "db", labels=RED)
 
 
-async def test_cached_secret_list_reflects_each_change_and_each_readers_rights(lab: ControlLab):
-    """Each secret's JSON is cached between lists, and all readers share the cache."""
+async def test_cached_secret_list_reflects_every_change_and_the_rights_of_each_reader(
+    lab: ControlLab,
+):
+    """To list secrets quickly, a manager caches each secret's JSON, and all operators share that
+    cache. It must never serve an outdated entry, or show one operator details that only another may
+    see.
+    """
 
     def listed() -> bytes:
         for reader in (AUDITOR, DEPLOYER, AUDITOR):
@@ -70,7 +75,10 @@ def get_labels(lab: ControlLab) -> dict[str, str]:
 
 @pytest.mark.threat("T-69")
 async def test_moving_a_used_secret_to_another_team_needs_keep_services_flag(lab: ControlLab):
-    """The former team's service would otherwise keep getting new versions unnoticed."""
+    """After a secret moves to another team, the former team's services that use it would keep
+    receiving its new versions. So that this cannot happen unnoticed, the operator must confirm it
+    with `--keep-services`.
+    """
     await create_red_secret_and_service(lab)
     advice = r"service 'web',.*--keep-services.*service update web --secret-rm db"
     with pytest.raises(Conflict, match=advice):
@@ -100,7 +108,10 @@ async def test_rollback_cannot_reattach_a_secret_that_moved_to_another_team(lab:
 async def test_secret_cannot_move_to_another_team_while_a_service_update_is_detaching_it(
     lab: ControlLab,
 ):
-    """If the service update failed, its rollback would give the former team the secret again."""
+    """An update that removes a secret from a service can still fail and be rolled back. If the
+    secret had moved to another team meanwhile, the rollback would return it to the former team's
+    service.
+    """
     await create_red_secret_and_service(lab)
     await lab.join("n1")
     await lab.run_rounds(lab.duty())
@@ -141,8 +152,8 @@ async def test_moving_a_used_config_to_another_team_needs_keep_services_flag(lab
 
 @pytest.fixture
 async def shared(lab: ControlLab) -> ControlLab:
-    """A cluster where team red's secret and config are used by one of its own services and two of
-    team blue's.
+    """A test cluster in which team red owns one secret and one config. Three services use both: one
+    belongs to team red, and two belong to team blue.
     """
     await lab.create_secret("db", team="red")
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
@@ -181,8 +192,9 @@ async def test_deployer_sees_only_a_count_of_the_other_teams_services_that_use_a
 async def test_error_for_a_refused_label_change_does_not_name_services_of_other_deployers(
     lab: ControlLab,
 ):
-    """Removing a secret's label can take access from another deployer, whose service names must
-    stay private.
+    """Removing a secret's label is refused if another deployer's service depends on that label for
+    access. The caller has no right to see that service, so the error gives only the number of
+    affected services.
     """
     zone = {"zone": "a"}
     await lab.write(

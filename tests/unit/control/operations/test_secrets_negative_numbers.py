@@ -35,7 +35,7 @@ PLAIN: dict[type[Body], dict[str, object]] = {
 
 
 def list_numeric_fields(draft: type[Body]) -> Iterator[str]:
-    """Yield the names of the fields that take a number."""
+    """Yield the name of each int or float field of the request body class `draft`."""
     for name, hint in body_fields(draft).items():
         if {int, float} & {hint, *get_args(hint)}:
             yield name
@@ -53,7 +53,9 @@ def test_list_numeric_fields_finds_the_numeric_fields_of_request_types() -> None
 
 
 async def submit_draft(lab: ControlLab, draft: type[Body], **fields: object) -> None:
-    """Build a request body of type `draft`, and pass it to the operation that accepts it."""
+    """Build a request body of the class `draft` from `fields`, and submit it to the manager.
+    Depending on the class, it is sent as part of a secret rotation or of a service creation.
+    """
     plain = convert_body({**PLAIN.get(draft, {}), **fields}, draft)
     context = lab.context()
     match plain:

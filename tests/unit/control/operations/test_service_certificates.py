@@ -47,7 +47,9 @@ def build_issuer(lab: ControlLab) -> ServiceCertificates:
 async def place_service(
     lab: ControlLab, name: str = "red", **fields: object
 ) -> tuple[NodeId, ServiceId]:
-    """Create a service that has a certificate, and place it on a new node."""
+    """Create a service that is configured to get a TLS certificate, and place it on a new node.
+    Return the node's id and the service's id.
+    """
     node_id = await lab.join(f"node-of-{name}")
     options = {"certificate": True, "constraints": (f"node.name==node-of-{name}",), **fields}
     stored = await lab.create_service(name, **options)
@@ -110,10 +112,12 @@ async def test_certificate_chain_ends_at_the_ca_certificate_that_services_are_gi
     ssl.create_default_context(cadata=ssl.DER_cert_to_PEM_cert(certificate.anchors[0]))
 
 
-async def test_audit_records_certificate_serial_and_requesting_node(
+async def test_audit_log_has_the_serial_and_requesting_node_of_each_service_certificate(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """A second manager reads the entry, which proves that it was committed."""
+    """Every service certificate must be traceable to the node that requested it. The test reads the
+    audit entry through a second manager, to prove that it reached the shared store.
+    """
     node_id, service_id = await place_service(lab)
     certificate = await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     await second.store.barrier()
@@ -236,7 +240,9 @@ async def test_certificate_requests_of_a_task_are_rate_limited(lab: ControlLab) 
 
 
 async def remove_precondition(lab: ControlLab, what: str) -> None:
-    """Remove the node, the service, or the service's `certificate` option."""
+    """Remove one thing that the service `red` needs to get a certificate. `what` selects its node
+    ("node"), the service itself ("service"), or its `certificate` setting (any other value).
+    """
     if what == "node":
         await lab.nodes.remove(lab.context(), "node-of-red")
     elif what == "service":
@@ -268,7 +274,10 @@ async def test_service_spec_shows_its_certificate_option(lab: ControlLab) -> Non
 async def test_requests_that_fail_without_quorum_do_not_count_toward_rate_limit(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
-    """A temporary loss of quorum must not keep a service from getting its next certificate."""
+    """An agent keeps retrying a certificate request while the managers have no quorum. If those
+    failures counted toward the rate limit, its service would still be refused a certificate after
+    the quorum had returned.
+    """
     node_id, service_id = await place_service(lab)
     engine = CutOffEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))

@@ -73,7 +73,10 @@ async def test_created_service_shows_its_spec(lab: ControlLab) -> None:
 async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Each creation also writes the secret's record, so the transactions conflict and retry."""
+    """Creating a service also writes the record of each secret that it uses, so concurrent
+    creations that share a secret conflict. Managers must retry such transactions instead of
+    returning the conflict to the caller.
+    """
     await lab.create_secret("db")
     await second.store.barrier()
 
@@ -208,8 +211,12 @@ async def test_rotations_keep_a_version_that_the_previous_spec_pins(lab: Control
     await lab.services.rollback(lab.context(), "web")
 
 
-async def test_rollback_is_refused_if_the_previous_specs_secret_is_missing(lab: ControlLab) -> None:
-    """No operation can cause this state, so the test deletes the secret's record directly."""
+async def test_service_rollback_is_refused_if_it_needs_a_secret_that_no_longer_exists(
+    lab: ControlLab,
+):
+    """Otherwise the service's restored settings would refer to a missing secret. The API offers no
+    way to reach this state, so the test deletes the secret directly from the store.
+    """
     await lab.create_secret("db")
     await lab.create_service("web", "db")
     await lab.services.update(lab.context(), "web", build_service_draft("web"))

@@ -48,7 +48,7 @@ OUTSIDE = [{"uid": 1_000}, {"uid": 19_999}, {"uid": 60_000}, {"uid": 21_000, "gi
 
 @pytest.fixture
 async def lab(lab: ControlLab) -> ControlLab:
-    """A cluster that two teams share."""
+    """A test cluster with operators in the deployer role for two teams, red and blue."""
     return await add_blue_deployers(lab)
 
 
@@ -60,7 +60,9 @@ async def add_blue_deployers(lab: ControlLab) -> ControlLab:
 
 
 async def create_and_remove_service(lab: ControlLab, name: str = "pay", **labels: str) -> None:
-    """Create and remove a service as a deployer of team blue."""
+    """Create a service as a deployer of team blue and remove it again, which leaves its name
+    reserved.
+    """
     draft = build_service_draft(name, labels={**BLUE, **labels}, uid=None)
     await lab.services.create(lab.context(BEA), draft)
     await lab.services.remove(lab.context(BEA), name)
@@ -145,7 +147,10 @@ async def test_name_is_reserved_for_the_team_that_last_owned_the_service(lab: Co
 async def test_service_names_per_operator_are_limited(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Existing services and reserved names count toward the limit. Released names do not."""
+    """A removed service's name stays reserved, so without a limit one operator could hoard names.
+    Both existing services and reserved names count toward the limit. Giving up a reserved name
+    makes room for another.
+    """
     monkeypatch.setattr(services, "MAX_NAMES", 2)
     await create_and_remove_service(lab, "kept")
     await lab.services.create(
@@ -204,7 +209,9 @@ def get_ids(lab: ControlLab, name: str = "web") -> tuple[int, int]:
 
 
 async def create_legacy_service(lab: ControlLab, uid: int, gid: int, **fields: object) -> None:
-    """Create the service `web` with ids that only an older release would have accepted."""
+    """Create the service `web`, and write `uid` and `gid` directly into its record without
+    validation. This simulates a service from an older release, which accepted a wider range of ids.
+    """
     stored = await lab.create_service("web", **fields)
     spec = msgspec.structs.replace(stored.record.spec, uid=uid, gid=gid)
     await lab.write(msgspec.structs.replace(stored.record, spec=spec))
@@ -311,8 +318,9 @@ def test_id_range_always_excludes_uid_65534() -> None:
 async def test_status_warns_of_a_service_that_runs_commands_under_an_out_of_range_uid(
     lab: ControlLab,
 ):
-    """Release 0.1.0 accepted uids outside today's allowed range. Operators who can see such a
-    service are told which command fixes it.
+    """Release 0.1.0 accepted uids outside today's allowed range, so an upgraded cluster may still
+    have a service with such a uid. The warning gives the command that fixes it, and is shown only
+    to operators who may see that service.
     """
     check = HealthDraft(command=("/bin/check",))
     await create_legacy_service(lab, 70, 70, health=check, labels={"team": "blue"})

@@ -35,7 +35,9 @@ def get_task_reasons(lab: ControlLab) -> dict[object, object]:
 
 
 async def deploy_with_spare_node(lab: ControlLab) -> None:
-    """Place the service `web` on `n1`, then join the empty node `n2`."""
+    """Place the service `web` on the node `n1`. Then add a second node, `n2`, to which the service
+    can move.
+    """
     await lab.join("n1")
     await lab.create_service("web")
     await lab.run_rounds(lab.duty())

@@ -35,7 +35,9 @@ async def test_service_keeps_its_node_when_another_service_switches_to_the_same_
 
 @pytest.fixture
 async def shared(lab: ControlLab) -> ControlLab:
-    """A cluster with a service of team blue and a deployer of team red."""
+    """A test cluster in which a service of team blue uses uid 21001 and gid 21002. Team red has a
+    deployer, who can try to take those ids.
+    """
     await lab.join("n1")
     await lab.create_service("blue", uid=21_001, gid=21_002, labels={"team": "blue"})
     return lab
@@ -94,8 +96,12 @@ async def test_teams_may_share_uids_if_all_nodes_use_externally_provided_mounts(
 
 
 @pytest.mark.threat("T-64")
-async def test_ids_of_a_removed_service_stay_reserved_with_its_name(shared: ControlLab) -> None:
-    """Files that the service left on the nodes are still owned by these ids."""
+async def test_uid_and_gid_of_a_removed_service_stay_reserved_as_long_as_its_name(
+    shared: ControlLab,
+):
+    """A removed service may have left files on the nodes. If another team's service could take over
+    its uid or gid, it could read those files.
+    """
     blue, red = {"labels": {"team": "blue"}}, {"labels": {"team": "red"}}
     await shared.services.remove(shared.context(), "blue")
     taking = build_service_draft("red", uid=21_001, **red)

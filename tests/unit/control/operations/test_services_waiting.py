@@ -32,7 +32,10 @@ async def test_uid_conflict_between_services_is_reported_before_any_task_is_move
 
 
 async def test_unplaceable_service_reports_which_placement_condition_fails(lab: ControlLab) -> None:
-    """If several conditions fail, the one that an operator must fix first is reported."""
+    """`service inspect` explains why no node can run a service, for example because of an unmet
+    constraint or drained nodes. If there are several obstacles, it reports the one that an operator
+    must fix first.
+    """
 
     def waiting() -> str:
         return str(lab.services.inspect(AUDITOR, "web")["waiting"]).partition(": ")[2]

@@ -130,8 +130,9 @@ async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services_f
 async def test_removing_a_member_needs_confirmation_if_they_attached_a_secret_across_teams(
     team: TeamLab,
 ):
-    """A member of two teams can attach one team's secret to the other's service. Once that member
-    leaves, keeping this access needs confirmation.
+    """A member of two teams can attach the first team's secret to the second team's service. If
+    that member leaves the first team, the service would still receive the secret. So that this
+    cannot go unnoticed, the admin must confirm it with `--keep-services`.
     """
     lab = team.lab
     reds = TeamDraft(name="reds", members={"ann": "use"}, grants={"team=red": "control"})
@@ -147,8 +148,12 @@ async def test_removing_a_member_needs_confirmation_if_they_attached_a_secret_ac
 
 
 @pytest.mark.threat("T-103")
-async def test_member_cannot_set_other_teams_labels_or_remove_their_own(team: TeamLab) -> None:
-    """Otherwise a member could move objects into another team's lists, or out of their own."""
+async def test_member_cannot_add_a_label_of_another_team_or_remove_the_label_of_their_own_team(
+    team: TeamLab,
+):
+    """Labels decide which team has access to a secret or service. A member who could change them
+    freely could plant objects in another team, or take objects away from their own.
+    """
     lab, ann = team.lab, team.get_principal("ann")
     zone = {"zone": "a"}
     await lab.write(
@@ -189,8 +194,9 @@ async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamL
 async def test_demoting_or_removing_a_team_member_ends_their_rights_immediately(
     team: TeamLab,
 ):
-    """A demotion stops even requests that are already authenticated. After a removal, a new
-    operator with the same name inherits no team.
+    """A demoted member must not complete a write, even if the request was authenticated before the
+    demotion. Removing an operator must also end their team memberships, or a new operator with the
+    same name would inherit them.
     """
     lab, ann = team.lab, team.get_principal("ann")
     await team.update_team(members={"ann": "view"})
@@ -204,7 +210,10 @@ async def test_demoting_or_removing_a_team_member_ends_their_rights_immediately(
 
 @pytest.mark.threat("T-101")
 async def test_lagging_manager_cannot_write_for_a_former_team_member(team: TeamLab) -> None:
-    """Each write checks the team's stored record, so a stale cache cannot authorise it."""
+    """A manager's cached copy of a team may still list a member who has left. Each write
+    transaction therefore checks that the team's record in the store is unchanged, and fails if the
+    cached copy was stale.
+    """
     context, shown = team.lab.context(team.get_principal("ann")), team.lab.view.teams.get("blues")
     assert shown is not None
     await team.update_team(members={"ann": "none"})

@@ -139,7 +139,10 @@ async def test_team_cannot_remove_the_team_label_from_its_own_secret(lab: Contro
 
 
 async def relabel_prod_objects(lab):
-    """Grant team blue control of `env=prod`, and let its member relabel such objects as blue."""
+    """Simulate a team using its access to label objects as its own. Give team blue control of all
+    objects labelled `env=prod`, and create several. The team's member `ann` then puts the label
+    `team=blue` on two of those secrets and on one service.
+    """
     await update_team(lab, grants={"env=prod": "control"})
     for name in ("both", "moved", "untouched"):
         await lab.create_secret(name, **PROD)

@@ -100,7 +100,10 @@ async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, ow
 
 
 async def test_used_and_reserved_service_names_get_the_same_refusal(lab, team):
-    """Another team must not learn whether the service still exists."""
+    """A service's name stays reserved after the service is removed. If the errors for a name in use
+    and a reserved name differed, another team could try the name to learn whether the service still
+    exists.
+    """
     await lab.create_service("web", labels=RED)
     ann, mine = team.get_principal("ann"), build_service_draft("web", labels=BLUE)
     with pytest.raises(AlreadyExists) as in_use:

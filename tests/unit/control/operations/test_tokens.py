@@ -78,7 +78,10 @@ async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
 @pytest.mark.threat("T-75")
 @pytest.mark.control("T-75", without="cluster/control/operations/enrolment.py::Enrolment")
 async def test_node_joined_as_drained_gets_no_tasks_until_activated(lab: ControlLab) -> None:
-    """With an ordinary token, a node gets the secrets of global services as soon as it joins."""
+    """Normally a new node immediately receives the secrets of services that run on every node. A
+    join token with the `drained` option prevents that, so an admin can check the node before it
+    gets any secret.
+    """
     await lab.create_secret("wide")
     await lab.create_service("everywhere", "wide", is_global=True)
     for name, drained in (("known", False), ("new", True)):

@@ -38,7 +38,9 @@ OWN = ALIVE_PREFIX + MANAGER
 async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[StoreFixture]:
-    """A store in the format of an earlier release, by default 0.1.0."""
+    """A test store in the data format of release 0.1.0. A test can choose another format by
+    parametrising this fixture.
+    """
     async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FIRST_FORMAT)) as lab:
         yield lab
 
@@ -181,7 +183,9 @@ async def test_root_key_rotation_is_refused_until_a_cluster_upgrade_is_finished(
 async def test_backup_role_and_recovery_keys_are_refused_until_a_cluster_upgrade_is_finished(
     lab: ControlLab,
 ):
-    """A manager of release 0.1.0 could not read the role `backup`, and would drop recovery keys."""
+    """During an upgrade, some managers may still run release 0.1.0. Such a manager could not read
+    an operator record with the role `backup`, and would drop recovery keys.
+    """
     with pytest.raises(Conflict, match="the role `backup` needs the upgrade"):
         await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     key = RecoveryKey.generate(lab.entropy)

@@ -38,7 +38,9 @@ async def let_owner_decide(lab, *, decides=True):
 
 
 async def expose(lab):
-    """Mark the primary version of `db` as exposed, as a node's eviction does."""
+    """Mark the current version of the secret `db` as known to an attacker, as happens when a node
+    that had it is evicted.
+    """
     secret = lab.view.secret_by_name("db").record
     marked = msgspec.structs.replace(secret.primary, exposed_at=1.0, exposed_by="n9")
     await lab.write(with_version(secret, marked))

@@ -101,7 +101,9 @@ async def create_project(lab: ControlLab, **limits: object) -> None:
 
 
 async def record_backup_status(lab: ControlLab) -> None:
-    """Record a backup's status, and raise the store format error that is normally only logged."""
+    """Try to save a backup's status in a store whose format is too old for it. `record_status` only
+    logs the resulting `Conflict`, so capture that exception and raise it for the test to check.
+    """
     refusals = []
 
     async def admit(*arguments: object) -> None:
@@ -117,8 +119,9 @@ async def record_backup_status(lab: ControlLab) -> None:
 
 
 async def back_up_by_schedule(lab: ControlLab) -> None:
-    """Run a scheduled backup, bypassing `ScheduledBackups.attempt`. That method has its own store
-    format check, which would hide the one under test.
+    """Start a scheduled backup by calling the scheduler's private `_back_up` method, to test that
+    it refuses a store whose format is too old. The public method `attempt` checks the format too,
+    and would stop before reaching it.
     """
     schedule = Schedule(60.0, Path("unused"), 1, (), "first", Path("unused"))
     backups = ScheduledBackups(schedule, None, lab.requests, lab.holder().principal, MANAGER)
@@ -275,7 +278,9 @@ def is_guard(node: ast.AST) -> bool:
 
 @pytest.fixture(scope="module")
 def guards() -> dict[str, tuple[str, int]]:
-    """The file and line of each format check, keyed like `ROWS`."""
+    """The file and line of every check in the product's source that the store format is new enough
+    for a feature. Each key names the file and function, as in `ROWS`, the table of test cases.
+    """
     found = {}
     for path in CLUSTER.rglob("*.py"):
         if str(path) != formats.__file__ and any(guard in path.read_text() for guard in GUARDS):
@@ -289,7 +294,9 @@ def guards() -> dict[str, tuple[str, int]]:
 
 @pytest.fixture
 async def stores(tmp_path: Path, seed: int, row: str) -> AsyncIterator[StoreFixture]:
-    """A store in the newest format that is too old for the request under test."""
+    """A test store whose format is one version older than the feature in the test case `row`
+    requires.
+    """
     async with open_sqlite_store(tmp_path, seed, ROWS[row][0] - 1) as lab:
         yield lab
 

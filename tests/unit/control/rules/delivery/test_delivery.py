@@ -69,7 +69,10 @@ CHECKS, CANNOT_CHECK, UNKNOWN = AgentFacts(True), AgentFacts(False), AgentFacts(
 
 
 def build_view(*changed: Record, damaged: Record | None = None) -> View:
-    """Return a store view with one node, secret, service and task, plus the `changed` records."""
+    """Return an in-memory copy of a store with one node, one secret, one service and one task. The
+    records in `changed` replace these or are added to them. The record `damaged` is marked as
+    corrupt.
+    """
     records = View(str.encode, lambda _kind, record_id: record_id.encode())
     for record in (NODE, DB, WEB, TASK, *changed):
         records.put(Stored(record, 1, 1))
@@ -79,11 +82,11 @@ def build_view(*changed: Record, damaged: Record | None = None) -> View:
 
 
 def get_outcomes(records: View, agent: AgentFacts = UNKNOWN) -> str:
-    """Return one letter for each code path that checks the delivery rules: the node is given (G),
-    keeps (K) or loses (L) its files.
+    """Return five letters that say whether the node `n1` may have its service's secret files. G
+    means that it is given them, K that it only keeps those that it has, and L that it loses them.
 
-    The paths are, in order: task placement, agent session, single-secret request, certificate
-    request, report.
+    Each letter is the decision of one code path. In order, these are task placement, an agent's
+    session, a request for one secret, a certificate request, and status reporting.
     """
     refusals = (find_refusals(records, path, "n1", agent).get("w1") for path in Path)
     return "".join(

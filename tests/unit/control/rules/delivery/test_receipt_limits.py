@@ -20,7 +20,10 @@ HELD, OWED, WIPED = 5, 6, 7
 
 @pytest.fixture
 async def lab(stores: StoreFixture) -> DispatchLab:
-    """A cluster whose node `n1` received two other secrets, and then versions 1 to 99 of `db`."""
+    """A test cluster with a long history of deliveries to the node `n1`. The oldest two delivery
+    records are for the secrets `removed` and `replaced`. The rest are for versions 1 to 99 of the
+    secret `db`.
+    """
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     node, ids = (await lab.join("n1"), "n1"), {"removed": "r" * 26}

@@ -26,7 +26,9 @@ def get_latest_revision(lab):
 
 
 class Node:
-    """A node with the service `red`, which has reported version 1 of `db`."""
+    """A simulated node that has version 1 of the secret `db`. Tests use it to check whether a
+    node's files or certificate reveal that the store has lost writes.
+    """
 
     async def start(self, lab):
         self.lab = lab

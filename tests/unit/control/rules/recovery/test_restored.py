@@ -57,8 +57,12 @@ async def test_restored_rollout_keeps_running_while_its_nodes_await_readmission(
 
 
 async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
-    """Rehearse a restore while two passwords are valid: restore, replace the node, migrate the
-    store, request a rotation, and wait.
+    """Simulate an admin rehearsing a restore, from a backup made while a secret's old and new
+    passwords were both valid.
+
+    After the restore, replace the cluster's node, migrate the store, request a rotation, and run
+    the background jobs for twelve rotation intervals. Return the test cluster and the passwords
+    that the external system accepted before the restore.
     """
     rotating = RotationLab(lab)
     await rotating.initialise()

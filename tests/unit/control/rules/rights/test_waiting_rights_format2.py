@@ -48,7 +48,9 @@ only_parked = pytest.mark.parametrize("formats", [(FORMAT_2, FORMAT_2)], ids=str
 
 @pytest.fixture(params=[(FORMAT_2, FORMAT_2), (FORMAT_2, FORMAT_3), (FORMAT_3, FORMAT_3)], ids=str)
 def formats(request):
-    """The store's format when the rights are suspended, and its format afterwards."""
+    """A pair of store format versions. The first applies when a restore suspends access rights,
+    such as team memberships and keys. The second applies for the rest of the test.
+    """
     return request.param
 
 
@@ -153,8 +155,9 @@ async def test_keys_suspended_by_a_restore_keep_their_names_and_count_toward_the
 
 @only_parked
 async def test_list_of_suspended_rights_omits_those_that_an_older_release_overwrote(lab):
-    """An older release edits teams and keys without updating the list of suspended rights, so that
-    list can have stale entries.
+    """A restore suspends team memberships and keys, and lists them for an admin to approve. A
+    manager of an older release can change those teams and keys without updating the list. The
+    outdated entries must be hidden, or approving one could undo the newer change.
     """
     team, cluster = lab.view.teams["Red"].record, lab.store.cluster
     await lab.write(replace(team, created_at=team.created_at + 1))

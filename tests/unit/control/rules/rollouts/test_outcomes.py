@@ -13,7 +13,10 @@ from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_deci
 
 
 async def list_doubts(lab, principal, *, owner_decides=False):
-    """Roll back team blue's secret, crash team red's service, and return the rollout's warnings."""
+    """Roll back a secret of team blue, and simulate that a service of team red, which uses it, then
+    fails to restart. Return the warnings that the operator `principal` sees on the finished
+    rollout.
+    """
     await add_teams(lab)
     await lab.create_secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))

@@ -37,7 +37,10 @@ CASES = {
 
 
 async def fail_rotation(lab, settings, report):
-    """Rotate team blue's secret while team red's service fails. Return the rollout's id."""
+    """Rotate a secret of team blue that a service of team red uses, make that service fail, and
+    return the rollout's id. `settings` configures the service, and `report` has the task status
+    fields that describe its failure.
+    """
     await add_teams(lab)
     await lab.create_secret("db", **BLUE)
     node = await lab.join("n1")

@@ -71,7 +71,10 @@ async def test_staged_rollout_reports_when_it_waits_for_its_monitoring_period_or
 
 
 async def test_rollout_progress_distinguishes_rollback_from_rotation(fleet: Fleet) -> None:
-    """A rollback must be shown as one, whether or not the rotation that it undoes had finished."""
+    """Rotating a secret and rolling it back both start a rollout, and the operator must be able to
+    tell which one they are watching. The test rolls back both an unfinished and a finished
+    rotation.
+    """
     await fleet.set_up()
     for finishes in (False, True):
         rotation = await fleet.rotate()

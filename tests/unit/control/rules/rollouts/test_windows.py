@@ -41,7 +41,9 @@ RUNS, ROUNDS = 60, 40
 
 
 class RandomRollout:
-    """An in-memory store view with one rollout, whose records change at random."""
+    """A randomly generated rollout in an in-memory cluster, for randomised tests. Each call of
+    `change` simulates events such as agent reports and node failures.
+    """
 
     def __init__(self, draw):
         self.draw, self.now_s, self.changed = draw, 10.0, Changed()
@@ -117,7 +119,10 @@ class RandomRollout:
         ))  # fmt: skip
 
     def change(self):
-        """Let most updated tasks report their status, then apply at most one random event."""
+        """Simulate one random step of a rollout. Each task that is being updated reports its status
+        with a probability of 70 %. Then at most one other event occurs, such as a node going down
+        or a health check failing.
+        """
         draw, rollout = self.draw, self.rollout
         self.now_s += draw.choice([0, 0.5, 1])
         for target in rollout.targets:

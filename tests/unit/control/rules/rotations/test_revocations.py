@@ -19,8 +19,10 @@ OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
 def test_reusing_a_password_cancels_its_revocation_only_for_the_current_rotation_hook(
     hook, remaining
 ):
-    """If a new version reuses an old password, the current rotation hook will revoke it along with
-    that version. A former hook will not, so its revocation must stay pending.
+    """An old password must not be revoked while a newer version of the secret reuses it. The
+    secret's current hook can forget the revocation, because it will revoke the password when that
+    newer version is replaced. A hook that the secret no longer uses gets no such second chance, so
+    the cluster must remember that it still has to revoke the password.
     """
     schedule = RotationSchedule(0.0, "password", hook="present")
     before = msgspec.structs.replace(

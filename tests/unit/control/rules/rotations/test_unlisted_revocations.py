@@ -19,8 +19,8 @@ from tests.unit.control.rotation_lab import RotationLab
 
 @pytest.fixture
 async def old(tmp_path: Path, seed: int) -> AsyncIterator[RotationLab]:
-    """A cluster on store format version 2, whose service `legacy` is pinned to version 1 of the
-    secret `db`.
+    """A test cluster whose store still has format version 2. Its service `legacy` is configured to
+    keep using version 1 of the secret `db`, even after rotations.
     """
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
@@ -39,7 +39,9 @@ async def rotate(old: RotationLab) -> None:
 
 
 async def upgrade(old: RotationLab) -> None:
-    """Change only the store's format number, as `upgrade finish` does in every release."""
+    """Upgrade the test cluster's store from format version 2 to 3. Like `strongroom upgrade
+    finish`, this changes only the format number, and converts no records.
+    """
     store, placement = old.control.store, old.control.duty()
     await old.control.run_rounds(placement)
     await store.replace_keyring(replace(store.keyring, format=FORMAT_3))

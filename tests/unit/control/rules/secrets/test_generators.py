@@ -97,7 +97,9 @@ def test_unknown_generator_or_invalid_length_is_refused(kind: str, length: int) 
 
 @dataclass(frozen=True)
 class BlockingRecipe(Recipe):
-    """A value generator that blocks until `may_end` is set. `begun` counts each caller's calls."""
+    """A fake generator of secret values that blocks until the test sets the event `may_end`. The
+    counter `begun` shows how many generations have started for each caller.
+    """
 
     begun: Counter[str] = field(default_factory=Counter)
     may_end: threading.Event = field(default_factory=threading.Event)

@@ -59,14 +59,17 @@ class SharedSecret:
         return self.lab.view.tasks[task_id(service.id, self.node)].record
 
     def get_versions(self):
-        """Return the versions that `pay` and `trial` are assigned."""
+        """Return the version numbers of the secret `db` that the services `pay` and `trial` are
+        currently assigned, in that order.
+        """
         secret = self.lab.view.secret_by_name("db").record
         held = (self.lab.view.holds.version(self.task(n), SecretId(secret.id)) for n in NAMES)
         return tuple(number or secret.primary.number for number in held)
 
     async def run(self, rounds=5):
-        """Repeat `rounds` times: advance the rollout, then report each service's secret version and
-        health as an agent would.
+        """Drive a secret's rollout forward by `rounds` steps. Each step runs the manager's
+        background job, and then simulates the agent's report of each service's secret version and
+        health.
         """
         for _ in range(rounds):
             await self.lab.run_rounds(self.duty)

@@ -30,8 +30,9 @@ UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handl
 
 
 async def report(rotating, notice, after_s=0.0):
-    """Run the background jobs while simulating the agent's reports. `notice` is its explanation of
-    why the program does not use the new password yet.
+    """Advance the clock by `after_s` seconds, and drive a secret rotation forward with a simulated
+    agent. The agent reports that it has mounted the new password. It adds the message `notice`,
+    which says why the service's program does not use that password yet.
     """
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
