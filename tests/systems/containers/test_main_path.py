@@ -57,7 +57,9 @@ FIND_NEIGHBOUR = "find / ( -path /proc -o -path /sys ) -prune -o -name neighbour
 
 
 class Stick:
-    """A simulated USB stick with the unlock key, whose mount point exists only while plugged in."""
+    """A simulated USB stick that holds the cluster's unlock key. Its mount point exists only while
+    the stick is plugged in.
+    """
 
     def __init__(self) -> None:
         self.content = Path(os.environ["STRONGROOM_MEMORY"]) / "stick"
@@ -75,8 +77,8 @@ class Stick:
         (ROOT / MOUNT_POINT.lstrip("/")).rmdir()
 
     def _run_in_both_roots(self, *commands: str) -> None:
-        """Run commands in Docker's root filesystem and in the user's, which this test setup keeps
-        separate.
+        """Run each command twice: in the test user's root filesystem, and in the Docker daemon's.
+        On a real host these are one filesystem, but the test environment separates them.
         """
         for command in commands:
             ok(f"{command}; nsenter --target 1 --mount --root {command}", as_root=True)
@@ -152,8 +154,9 @@ def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Sti
 
 
 def test_unlock_key_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> None:
-    """The key file is in a directory that its owner cannot enter. The test runs `small-cluster
-    start` as root, because the caller must still be able to read the file.
+    """The test puts the unlock key file in a directory that the file's owner cannot enter.
+    `small-cluster start --unlock file` must refuse that file even when run by root, who can read
+    it.
     """
     ok(
         f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",

@@ -189,8 +189,9 @@ def test_sidecar_restarts_again_when_its_main_container_crashes(site):
 
 
 def test_hanging_unrelated_docker_plugin_does_not_block_starting_a_container_and_sidecar(site):
-    """A call to a dead Docker plugin causes only a 15 s delay, which is hard to test for. The
-    test's plugin hangs instead, so any call to it would keep the containers from starting.
+    """If Strongroom made Docker query other volume plugins, a dead plugin would delay container
+    starts by 15 s. A delay is hard to test for, so the test installs a plugin that hangs: any query
+    to it would keep the containers from starting.
     """
     machine, path = site.machine, "/run/docker/plugins/dead.sock"
     site.start(

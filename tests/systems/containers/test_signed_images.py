@@ -30,7 +30,9 @@ UP = "docker-compose -p shop up -d"
 
 @pytest.fixture(scope="module")
 def site(machine: DockerHost) -> DockerHost:
-    """Return a machine whose service needs a signature, which only the image `good` has."""
+    """Return a Docker host whose service `web` gives its secret only to containers of signed
+    images. Of the three test images on that host, only the one named `good` is signed.
+    """
     command = shlex.quote(f"CMD {list(PROGRAM)}".replace('"', '\\"').replace("'", '"'))
     for image, program in (("good", "true"), ("bad", "true"), ("planted", "mkdir /run/secrets")):
         machine.ok(
@@ -62,12 +64,16 @@ def read_image_id(site: DockerHost, image: str) -> str:
 
 
 def read_file(site: DockerHost, container: str, name: str = "key") -> str:
-    """Return a file as a running container sees it."""
+    """Return the content of /run/secrets/`name` in a running container, or an empty string if that
+    file cannot be read.
+    """
     return site.ok(f"docker exec {container} sh -c 'cat /run/secrets/{name} || true'")
 
 
 def list_starts(site: DockerHost, container: str) -> list[str]:
-    """Return the password line that the container logged at each of its starts."""
+    """Return the log of a test container, which prints one line, such as `password=VALUE`, each
+    time it starts.
+    """
     return site.ok(f"docker logs {container}").split()
 
 
@@ -95,7 +101,10 @@ def test_only_a_signed_image_can_mount_the_secret_volume(site: DockerHost) -> No
 
 
 def test_user_with_docker_access_can_bypass_the_signing_policy(site: DockerHost) -> None:
-    """The bypass is a known limitation, which the manual and the threat model document."""
+    """Anyone with access to Docker can read a secret that is reserved for signed images, for
+    example with `docker exec`. The manual and the threat model document this limitation, and the
+    test confirms it.
+    """
     path = site.ok("docker volume inspect --format '{{.Mountpoint}}' web").strip()
     for script in (
         "docker exec web cat /run/secrets/key",
@@ -154,8 +163,9 @@ def test_secret_that_requires_signed_images_does_not_reach_a_running_unsigned_co
 
 
 def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) -> None:
-    """The volume option `allow-empty` normally lets a container start without secrets, but a
-    signing policy overrides it.
+    """The volume option `allow-empty` normally lets a container start before its secrets are
+    available, as after a power cut. If a service requires signed images, that option must not let a
+    container of an unsigned image start.
     """
     site.power_cut()
     for container in ("web", "job"):

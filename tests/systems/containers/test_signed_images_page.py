@@ -30,7 +30,9 @@ def has_password(machine):
 
 
 def wait_for_preview(machine, command):
-    """Wait until `command --dry-run` says that the container loses its files; return that line."""
+    """Repeat `command --dry-run` until it warns that the container `shop-db` would lose its secret
+    files. Return the text of that warning.
+    """
     container = machine.ok("docker ps -q --filter name=shop-db").strip()
     line = f"service db: container {container} on n1 loses its files"
     wait_until(lambda: line in machine.ok(f"{command} --dry-run"), line)

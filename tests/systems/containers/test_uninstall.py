@@ -69,7 +69,9 @@ def take_inventory():
 
 
 def list_additions(before):
-    """Return what is new on the machine, except backups and keys."""
+    """Return the Docker objects, mounts and files that exist now but are not in the earlier
+    inventory `before`. Backup files and key files are ignored.
+    """
     return {item for item in take_inventory() - before if not item.endswith((".backup", ".key"))}
 
 
@@ -84,7 +86,12 @@ def reply_on_a_terminal(command, reply):
 
 
 def assert_nothing_is_left(before, printed):
-    """Restart Docker, remove the image as `printed` advises, and assert that nothing is left."""
+    """Assert that uninstalling Strongroom left nothing on the machine beyond the earlier inventory
+    `before`, apart from backups and keys.
+
+    `printed` is the output of the uninstall command. Before the comparison, Docker is restarted and
+    the `docker image rm` command that this output suggests is run.
+    """
     assert list_mounts() == set()
     neighbour.assert_undisturbed()
     run_in_cluster_dir(*re.findall(r"`(docker image rm .*?)`", printed))

@@ -28,7 +28,9 @@ WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
 
 
 def compose(*words: str, release: str = "", stdin: str = "", check: bool = True) -> str:
-    """Run docker-compose in the current checkout, or in a checkout of an earlier release."""
+    """Run `docker-compose` and return its standard output. It runs in a checkout of the Strongroom
+    version `release` if given, or else in the current checkout.
+    """
     checkout = unpack_release(release) if release else LAB
     place = {"STRONGROOM_DIRECTORY": os.path.relpath(checkout, LAB)}
     done = subprocess.run(
@@ -54,7 +56,9 @@ def fetch_status(manager: str) -> dict[str, Any]:
 
 
 def wait_until_ready(manager: str) -> dict[str, Any]:
-    """Wait until `manager` reports all three managers as ready, and return its status."""
+    """Wait until `manager` reports that all three managers are ready, and return the cluster status
+    that it reported.
+    """
 
     def ready() -> dict[str, Any]:
         status = fetch_status(manager).get("cluster") or {}
@@ -77,7 +81,9 @@ def unlock_if_locked(manager: str, key: str) -> None:
 
 
 def replace_manager(manager: str, key: str, release: str = "") -> str:
-    """Recreate and unlock a manager's container, and return its etcd version."""
+    """Recreate a manager's container from the Strongroom version `release` (by default the current
+    code), and unlock it with `key`. Return the version of etcd that the manager then runs.
+    """
     compose("up", "--detach", "--no-build", "--no-deps", manager, release=release)
     unlock_if_locked(manager, key)
     return wait_until_ready(manager)["engine"]["version"]
@@ -92,7 +98,9 @@ def start_lab(release: str = "") -> None:
 
 @pytest.fixture(params=[NEWEST, *OLDER])
 def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> Iterator[str]:
-    """Start the lab of an earlier release, and yield that release's version."""
+    """Start the Docker Compose demo cluster of an earlier Strongroom release, and yield that
+    release's version number.
+    """
     for service in ("m1", "bootstrap", "node1", "red"):
         compose("build", "--quiet", service, release=request.param)
     try:
@@ -105,7 +113,9 @@ def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> 
 
 @pytest.mark.parametrize("version", RELEASES)
 def test_compose_volume_options_are_unchanged_since_each_release(version: str) -> None:
-    """If the options changed, Compose would refuse the existing volume or keep its old options."""
+    """Users keep their Docker volumes when they upgrade Strongroom. If a volume's options in our
+    Compose files changed, Compose would refuse the existing volume or keep its old options.
+    """
     git = ["git", "-C", REPOSITORY]
     files = ["docker-compose.yml", f"{EXAMPLE}/strongroom.yml"]
     if version not in WITH_EARLIER_VOLUMES:  # the example's file has become a link to this one

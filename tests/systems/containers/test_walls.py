@@ -48,7 +48,9 @@ def test_kernel_reports_no_privileges_for_each_container_process(lab: ContainerL
 
 @pytest.mark.parametrize("name", SERVICES)
 def test_tmpfs_volumes_are_mounted_with_nocopy(lab: ContainerLab, name: str) -> None:
-    """Without `nocopy`, Docker copies the image's files into an empty volume at container start."""
+    """Without the mount option `nocopy`, Docker would fill an empty tmpfs volume with files from a
+    container's image, and those files could be mistaken for Strongroom's.
+    """
     volumes = _list_tmpfs_volumes(lab, name)
     assert volumes or name == "operator"
     copied = [volume["Source"] for volume in volumes if not volume["VolumeOptions"].get("NoCopy")]

@@ -57,7 +57,9 @@ PLAIN_S: dict[str, float] = {}
 
 @pytest.fixture(scope="module")
 def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
-    """Yield the sample project after an earlier release has run `compose adopt` on it."""
+    """Yield a running sample Compose project whose passwords were moved into the cluster by the
+    `compose adopt` command of an earlier Strongroom release.
+    """
     release = getattr(request, "param", NEWEST)
     prepare_user()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
@@ -78,7 +80,11 @@ def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
 
 @pytest.fixture(scope="module")
 def upgraded(adopted: Shop) -> Shop:
-    """Upgrade the cluster; check that a wrong key is refused and the application keeps working."""
+    """Upgrade the sample project's cluster to the current code, and return the project.
+
+    Also check that an upgrade with an empty or missing unlock key file is refused, and that the
+    project's application keeps working throughout.
+    """
     shop, manager = adopted, find_container("m1", CLUSTER)
     shop.checkout = LAB
     with shop.expect_no_disruption():
@@ -95,7 +101,10 @@ def upgraded(adopted: Shop) -> Shop:
 
 @pytest.fixture(scope="module")
 def hooked(upgraded: Shop) -> Shop:
-    """Set up the PostgreSQL hook as the manual says, which replaces the initial password."""
+    """Return the sample project after setting up a rotation hook, the program that changes its
+    password in PostgreSQL. The setup follows the manual, and also replaces the database's initial
+    password.
+    """
     (description,) = re.findall(
         r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks")
     )
@@ -118,7 +127,9 @@ def shop(hooked: Shop) -> Iterator[Shop]:
 
 @pytest.fixture(scope="module")
 def unattended(hooked: Shop) -> None:
-    """Configure the manager to unlock itself for the remaining tests."""
+    """Configure the manager to unlock itself after a restart, without an operator. The tests of
+    this module share one cluster, so the setting stays for all later tests.
+    """
     with hooked.expect_no_disruption():
         hooked.run_in_cluster_dir(*read_section_commands("small-cluster#unlock-without-a-person"))
 
@@ -130,7 +141,9 @@ def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") ->
 
 
 def rotate_by_hook(shop: Shop, command: str = ROTATE) -> None:
-    """Rotate the password; check that the application logs in and the old password is refused."""
+    """Rotate the sample project's database password with `command`. Check that the application can
+    still log in, and that the database refuses the old password.
+    """
     old = shop.read(PASSWORD)
     assert "only once" not in shop.type(command)
     shop.wait_for_logins()
@@ -142,7 +155,9 @@ def admit_recovery_key(shop: Shop, printed: str) -> None:
 
 
 def back_up(shop: Shop) -> None:
-    """Replace all backups with a new one that the recovery key can open too."""
+    """Delete the cluster's existing backups, and create a new one. If the cluster has no recovery
+    key (a spare key for decrypting backups), create that first.
+    """
     create_key, create, _ = read_section_commands("small-cluster#backup")
     if not KEY.with_name("recovery.key").exists():
         shop.run_in_cluster_dir(create_key)
@@ -151,7 +166,9 @@ def back_up(shop: Shop) -> None:
 
 @pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
 def test_upgrade_from_0_4_0_increases_the_store_format_version(upgraded: Shop) -> None:
-    """This test uses a separate cluster, which is removed before the next test."""
+    """The other tests of this module share a cluster that starts from the latest release. This test
+    must start from release 0.4.0, so it gets a cluster of its own.
+    """
     assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
 

@@ -178,7 +178,10 @@ def test_removing_one_compose_project_keeps_the_secret_volumes_of_another() -> N
 
 @pytest.mark.usefixtures("example")
 def test_secret_is_readable_only_by_its_owner_under_userns_remap() -> None:
-    """A second Docker daemon with `userns-remap` uses the same volume plugin."""
+    """Docker's `userns-remap` option maps a container's uids to different uids on the host. The
+    test starts a Docker daemon with that option, and checks that a secret file's configured owner
+    can still read it in a container, while another user cannot.
+    """
     etc = Path(os.environ["STRONGROOM_ENGINE_ROOT"]) / "etc"
     for name, line in (
         ("passwd", "mapped:x:100000:100000::/:/bin/false"),
@@ -253,7 +256,10 @@ services:
 
 @pytest.mark.usefixtures("example")
 def test_volume_is_refused_if_the_agent_lacks_mount_propagation() -> None:
-    """Without propagation, a container would start with an empty, writable directory."""
+    """The agent runs in a container, so Docker sees its secret mounts only through mount
+    propagation. Without propagation, an application would start with an empty, writable directory
+    in place of its secrets.
+    """
     project = "./small-cluster compose"
     (LAB / EXAMPLE / "private.yml").write_text(WITHOUT_PROPAGATION)
     ok(f"{project} -f private.yml up -d --no-deps agent\n")
@@ -374,8 +380,9 @@ def test_small_cluster_script_reads_the_same_compose_override_by_whichever_path_
 
 @pytest.mark.usefixtures("example")
 def test_installed_cli_connects_with_the_small_clusters_saved_credentials() -> None:
-    """Uses the CLI already installed for the root user; tools/test_wheel.sh tests the installation
-    itself.
+    """A `strongroom` command that is installed on the host must work with the credentials that the
+    `small-cluster` script saved in ~/.config. The test uses an existing installation of the
+    command; tools/test_wheel.sh tests installing it.
     """
     command = read_section_commands("small-cluster#the-installed-command")[-1].removeprefix(
         "~/.local/strongroom/bin/"
@@ -434,7 +441,9 @@ def test_restoring_a_backup_on_a_new_machine_delivers_the_applications_secret_fi
 
 @pytest.fixture(scope="module")
 def cluster_of_0_3_0(example: None) -> None:
-    """Replace the cluster with one of release 0.3.0, and give the container `kept` a secret."""
+    """Replace the test cluster with a new one that runs Strongroom 0.3.0. Then start a container
+    named `kept` that mounts a secret from it.
+    """
     remove_cluster()
     ok(
         f"""{START} ~/earlier.key

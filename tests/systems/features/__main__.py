@@ -48,7 +48,12 @@ def main() -> int:
 
 
 def run_case(case: str, deleted: set[str]) -> bool:
-    """Delete features and run the checks; print unexpected results, and return True if none."""
+    """Delete the features in `deleted` from a copy of the repository, and run mypy and a smoke test
+    on that copy. Print the results, and return True if both checks pass.
+
+    The case named `planted` adds a broken import on purpose, so it returns True only if both checks
+    report that import.
+    """
     with tempfile.TemporaryDirectory(prefix="sr-features-") as directory:
         place = Path(directory)
         python = copy_checkout(place)
@@ -74,7 +79,9 @@ def run_case(case: str, deleted: set[str]) -> bool:
 
 
 def copy_checkout(place: Path) -> Path:
-    """Copy the checkout with mypy's plugin and cache, and return the copy's Python interpreter."""
+    """Copy the source tree into the directory `place`, with the plugin and cache that mypy uses.
+    Return the path of a Python interpreter that imports Strongroom from this copy.
+    """
     python = plant_tree((), place)
     for name in ("tools", ".mypy_cache"):
         if (ROOT / name).exists():

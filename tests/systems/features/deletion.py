@@ -24,7 +24,9 @@ def list_features(root: Path) -> set[str]:
 
 
 def load_needs(root: Path) -> set[tuple[str, str]]:
-    """Return the (feature, dependency) pairs that import-linter allows."""
+    """Return a pair (A, B) for each optional feature A that may import another feature B, according
+    to the import-linter rules in pyproject.toml.
+    """
     linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
     (contract,) = (
         contract for contract in linter["contracts"] if contract["type"] == "independence"
@@ -41,7 +43,9 @@ def include_dependents(name: str, needs: set[tuple[str, str]]) -> set[str]:
 
 
 def delete_features(names: Iterable[str], root: Path) -> None:
-    """Delete each feature's folders, and the lines that register it in the files of `LISTS`."""
+    """Delete the named features from the source tree at `root`. This removes their folders, and
+    every line that mentions them in the files that register features (`LISTS`).
+    """
     for name in names:
         for folder in FOLDERS:
             if (root / folder / name).exists():

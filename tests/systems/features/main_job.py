@@ -58,7 +58,9 @@ def check_isolation(admin, agent, archive):
 
 
 def check_help():
-    """Run every command's `--help`, because mypy does not check modules that are loaded by name."""
+    """Run every CLI command with `--help` to check that its module can be imported. Commands are
+    imported dynamically, so mypy would not notice a missing one.
+    """
     for program, names in ((manager_command, manager_command.COMMANDS), (agent_command, VERBS)):
         for name in names:
             try:

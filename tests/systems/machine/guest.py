@@ -64,7 +64,9 @@ class Guest:
         self._log_in()
 
     def cut_power(self):
-        """Kill qemu. The machine loses its page cache; its disks keep what they were sent."""
+        """Simulate a power cut by killing QEMU. Data that is only in the virtual machine's page
+        cache is lost, while data already written to its disks survives.
+        """
         self._running.close()
 
     def reboot(self):
@@ -72,9 +74,10 @@ class Guest:
         self._log_in()
 
     def run(self, command, replies=None):
-        """Type a command; return its exit code and what the terminal showed.
+        """Run a command on the virtual machine's terminal, and return its exit code and output.
 
-        `replies` maps the end of a question to the line that the user then types.
+        For interactive commands, `replies` maps the last words of each expected prompt to the line
+        to enter there.
         """
         replies = replies or {}
         questions = [f"{re.escape(question)}$" for question in replies]
@@ -87,7 +90,7 @@ class Guest:
             (line,) = (reply for question, reply in replies.items() if shown.endswith(question))
 
     def ok(self, command, replies=None):
-        """Type a command that must succeed, and return what it showed."""
+        """Run a command in the virtual machine, assert that it succeeds, and return its output."""
         code, shown = self.run(command, replies)
         assert code == 0, f"`{command}` exited with {code}:\n{shown}"
         return shown

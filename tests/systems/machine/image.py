@@ -52,9 +52,10 @@ NEEDLESS_UNITS = (
 
 
 class Tree:
-    """The directory that becomes the disk image.
+    """A directory on the host from which the virtual machine's disk image is built.
 
-    It has the interface of a test machine, so that the helpers in `packages` can work on it.
+    It has the same `disk` and `home` paths as a running test machine, so the functions of the
+    `packages` module can copy files into either.
     """
 
     def __init__(self, disk):
@@ -62,10 +63,10 @@ class Tree:
 
 
 def build_image(suite, directory, commit=None):
-    """Write `disk`, `vmlinuz` and `initrd.img` into `directory`.
+    """Build a virtual machine's disk image, kernel and initrd in `directory`.
 
-    Strongroom is installed on the disk from `commit` if given, or else from this checkout. In both
-    cases, ~/clone holds this checkout.
+    The image has Strongroom installed from the git commit `commit`, by default from the current
+    working tree. Its ~/clone directory always holds the current working tree.
     """
     archive = subprocess.check_output(["tools/setup_machine.sh", suite], cwd=ROOT, text=True)
     tree = Tree(directory / "tree")
@@ -99,8 +100,8 @@ def configure_system(root):
 
 
 def offer_clone(tree, downloads, commit):
-    """Put a clone of the repository in the disk image, and make its locked dependencies installable
-    offline.
+    """Copy Strongroom's source at `commit` into the virtual machine's file tree. Add the packages
+    of its requirements.lock, so that pip can install them there without a network.
     """
     packages.check_out(tree, commit)
     version = (tree.disk / "usr/bin/python3").readlink().name.removeprefix("python")

@@ -19,7 +19,9 @@ def compute_marker(name):
 
 
 def search_device(device, wanted):
-    """Return the names in `wanted` whose values are on a device, plain or encoded."""
+    """Search a raw disk image for secrets, in plain or encoded form. `wanted` maps names to secret
+    values; return the names of those that were found.
+    """
     # An allocator overwrites the start of a freed copy, so look for each value's end.
     names = {form: name for name, value in wanted.items() for form in list_encodings(value[-24:])}
     patterns = ["".join(f"\\x{byte:02x}" for byte in form) for form in names]
@@ -30,8 +32,8 @@ def search_device(device, wanted):
 
 
 class Search:
-    """Searches disk and swap for leaked secrets, and for planted values that prove the search
-    works.
+    """Searches a virtual machine's raw disk and swap for leaked secrets. To prove that the search
+    works, it also writes harmless control values there, which it must find.
     """
 
     def __init__(self, guest):
@@ -41,8 +43,8 @@ class Search:
         self._planted = 0
 
     def forbid_marker(self, name):
-        """Treat the test value called `name` as a leak in later searches; return the command that
-        prints it.
+        """Derive a test secret from `name`, and add it to the values that must never be found on
+        disk or in swap. Return a shell command that prints this secret in the virtual machine.
         """
         self._forbidden[f"value {name}"] = compute_marker(name)
         return f"marker {name}"
@@ -56,9 +58,11 @@ class Search:
         }
 
     def flush_memory(self):
-        """Force memory out to disk and swap, and plant a new value on each that searches must find.
+        """Make the virtual machine flush its caches to disk and swap out its memory, so that a
+        later search can find leaked secrets there.
 
-        While swap is off, the value last planted there is still used.
+        First write a new control value for each device; finding it proves that the search works.
+        While swap is off, the swap device keeps its previous control value.
         """
         self._planted += 1
         guest, encode = self._guest, ENCODERS[self._planted % len(ENCODERS)]
@@ -75,8 +79,9 @@ class Search:
         guest.ok("sudo journalctl --sync && sync")
 
     def find_leaks(self):
-        """Return the secrets found on disk or swap. Fail if the search misses a value planted to
-        test it.
+        """Return a description of each secret that is found on the virtual machine's disk or swap.
+        Each device also holds a known control value; fail if that is not found, because the search
+        is then broken.
         """
         leaks = set()
         for device in (self._guest.disk, self._guest.swap):

@@ -100,7 +100,9 @@ def exhaust_memory(user):
 
 
 def run_hook_check_and_program(user):
-    """Check that hooks, health checks and programs inherit no protection from the OOM killer."""
+    """Run a service's program, a rotation hook and a health check. Check that none inherits the
+    protection from the kernel's out-of-memory killer that Strongroom's own processes have.
+    """
     user.type(f"{EXEC} unprotected")
     create = "strongroom secret create hooked --generate password --hook unprotected"
     assert "hook unprotected confirmed it" in user.type(create)

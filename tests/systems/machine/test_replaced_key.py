@@ -22,7 +22,10 @@ def steal_values(thief, user):
 
 
 def show_other_faults_of_the_release(user):
-    """Show that 0.7.0 fails the core dump and out-of-memory checks of test_machine.py."""
+    """Assert that release 0.7.0 has two known bugs: a core dump writes a secret to disk, and the
+    kernel kills the manager when memory runs out. This proves that the checks for these bugs in
+    test_machine.py can fail.
+    """
     user.type(f"{CRASH_EXPORT} && sync")
     assert search_device(user.guest.disk, {"dumped": compute_marker("of-0.7.0")})
     assert "strongroom-manager" in user.exhaust_memory()

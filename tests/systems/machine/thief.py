@@ -24,14 +24,19 @@ LARGEST_SEAL_FILE, LARGEST_RECORD = 8192, 1024
 
 
 class Thief:
-    """An attacker who remembers the keys from every disk read, as if no block were overwritten."""
+    """A simulated attacker who searches a manager's raw disk for keys, and decrypts secrets with
+    them. The attacker keeps the keys from earlier searches, which models a disk that never
+    overwrites deleted data.
+    """
 
     def __init__(self, scratch):
         self._seal_file = scratch / "stolen-seal"
         self.unlock_keys, self.root_keys, self.keyrings = set(), set(), {}
 
     def decrypt_values(self, disk):
-        """Return the joined plaintext of all secret values that the known keys can decrypt."""
+        """Search the raw disk image for keys and encrypted secrets. Return all secret values that
+        the keys found so far can decrypt, joined by spaces.
+        """
         with disk.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as raw:
             self.unlock_keys |= set(re.findall(KEY.encode(), b" ".join(carve(raw, b"SRUNLK", 99))))
             self._open_seal_files(raw)
@@ -70,7 +75,9 @@ class Thief:
 
 
 def carve(raw, start, size):
-    """Return each piece of the disk that begins with `start`."""
+    """Find each occurrence of the bytes `start` in the disk image `raw`, and return the `size`
+    bytes that begin there.
+    """
     pieces, offset = set(), -1
     while (offset := raw.find(start, offset + 1)) >= 0:
         pieces.add(raw[offset : offset + size])
@@ -78,5 +85,7 @@ def carve(raw, start, size):
 
 
 def list_prefixes(piece):
-    """Return every prefix of `piece`, because the length of a record on the disk is unknown."""
+    """Return every prefix of the bytes `piece`. A record that is found on a raw disk has an unknown
+    length, so callers try every possible length.
+    """
     return [piece[:size] for size in range(1, len(piece) + 1)]

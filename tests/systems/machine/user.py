@@ -18,8 +18,9 @@ class User:
         self.key = self.password = ""
 
     def type(self, command):
-        """Run a command that must succeed, reply to its prompts, and remember any unlock key that
-        it shows.
+        """Run a command in the virtual machine, reply to its prompts, assert that it succeeds, and
+        return its output. If it prints an unlock key, save that key for later prompts and leak
+        searches.
         """
         shown = self.guest.ok(command, {"person or systemd? ": "person", "Unlock key: ": self.key})
         if keys := re.findall(KEY, shown):
@@ -32,14 +33,16 @@ class User:
         self.type(f"{self.search.forbid_marker(marker)} | strongroom secret rotate db-password")
 
     def exhaust_memory(self):
-        """Start memory-hungry processes until the OOM killer ends one; return the cgroups of all
-        that it killed.
+        """Use up the virtual machine's memory until the kernel's out-of-memory killer acts. Return
+        the cgroup names of the killed processes, as text from the kernel log.
         """
         self.guest.run("sudo systemd-run --wait --unit crowd crowd")
         return self.type("sudo dmesg | grep -o 'task_memcg=[^,]*'")
 
     def wait_for_program(self):
-        """Wait until the program of the service `web` has read the newest password."""
+        """Wait until the journal shows that the sample application `web` has read the current value
+        of its password secret.
+        """
         digest = hashlib.sha256(compute_marker(self.password)).hexdigest()
         this_run = "_SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID web)"
         self.guest.wait_for(f"sudo journalctl {this_run} | grep {digest}")

@@ -60,7 +60,9 @@ RESTART = {"on-change-restart": "true"}
 
 @pytest.fixture(scope="module")
 def containerd(machine):
-    """Yield a machine with containerd's store, and a small image that runs `PROGRAM`."""
+    """Yield a Docker host that uses the containerd image store. It has a small test image whose
+    program prints its secret at startup and on each SIGHUP.
+    """
     (machine.directory / "program").write_text(PROGRAM)
     machine.ok(
         f"docker run --rm --network none {IMAGE} sh -c 'tar -ch /bin/sh /bin/cat /bin/sleep"
@@ -118,8 +120,8 @@ def start_project(site, services, options):
 
 
 def start_neighbours(site, options):
-    """Start all sample containers; return their logs, and the names of those that mount the secret
-    volume.
+    """Start a set of sample containers, of which only some mount the secrets volume. Return each
+    container's log lines by name, and the names of the containers that mount the volume.
     """
     start_project(site, USERS | BYSTANDERS | PROFILER, options)
     site.ok("docker compose run -d --rm --no-deps --name job app")
@@ -287,8 +289,12 @@ def test_status_suggests_a_fix_if_a_local_docker_volume_took_the_name_of_a_secre
 def test_documented_systemd_unit_retries_starting_a_compose_project_until_the_agent_is_up(
     site, tmp_path
 ):
-    """In this test setup systemd runs outside the Docker host, so the unit runs its command through
-    the helper `on-host`.
+    """At boot, a Compose project cannot start until the agent provides its secrets. The systemd
+    unit from the manual must therefore keep retrying, even beyond systemd's usual limit on
+    restarts.
+
+    The test's systemd runs outside the Docker host, so the unit's command is forwarded there by the
+    `on-host` script.
     """
     start_project(site, {"app": USERS["app"]}, {})
     boot_without_the_cluster(site)

@@ -26,7 +26,9 @@ def add_manager(cluster: RunningCluster, program: Path) -> ManagerProcess:
 
 
 def create_cluster(cluster: RunningCluster, program: Path, managers: int = 1) -> None:
-    """Create a cluster whose managers run a given etcd."""
+    """Initialise `cluster` with the given number of managers, which all use the etcd binary
+    `program`.
+    """
     cluster.manager_flags = ("--etcd", str(program))
     cluster.initialise(managers)
     for manager in cluster.managers:
@@ -41,7 +43,7 @@ def read_manager_states(manager: ManagerProcess) -> dict[str, str]:
 
 
 def read_etcd_findings(manager: ManagerProcess) -> str:
-    """Return what `status` says about a manager's etcd."""
+    """Return the warnings about etcd versions in this manager's status report, one per line."""
     findings = manager.admin("GET", "/admin/status").body["cluster"]["findings"]
     return "\n".join(finding["why"] for finding in findings if "runs etcd" in finding["why"])
 
@@ -64,14 +66,19 @@ def wait_for_data_version(cluster: RunningCluster, minor: tuple[int, int]) -> No
 
 
 def build_join_request(cluster: RunningCluster) -> dict[str, Any]:
-    """Return a request to join, with a new token."""
+    """Create a join token, and return the request body that tells a new manager to join `cluster`
+    with it.
+    """
     token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
     others = [manager.join for manager in cluster.managers if manager.running]
     return {"unlock_key": cluster.unlock_key, "token": token, "managers": others}
 
 
 def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
-    """Covers a join, a partial upgrade, a finished upgrade and a downgrade on the same cluster."""
+    """etcd must be upgraded one minor version at a time. A manager must refuse to skip a version
+    both when it joins a cluster and while other managers still await their upgrade. Once all are
+    upgraded, it must refuse the older version.
+    """
     old, new = require_etcd_version("3.4"), require_etcd_version("3.5")
     with empty_cluster("etcd") as cluster:
         too_new = write_etcd_wrapper("3.6.14", cluster.base / "etcd-3.6")
@@ -120,8 +127,8 @@ def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
 
 @pytest.mark.needs_root
 def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
-    """Secret rotations must keep reaching a node after each manager's restart, even while one
-    manager is down.
+    """The managers are restarted with a newer etcd one at a time, first 3.5 and then 3.6. After
+    each restart, a rotated secret must still reach a node, even while another manager is down.
     """
     programs = {minor: require_etcd_version(minor) for minor in ("3.4", "3.5", "3.6")}
     with empty_cluster("etcd") as cluster:
@@ -174,7 +181,9 @@ def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
 
 
 def test_manager_upgrades_etcd_from_3_6_to_3_7() -> None:
-    """One manager still passes `--allow-untested-etcd 3.7`, which releases up to 0.7.0 required."""
+    """Strongroom releases up to 0.7.0 ran etcd 3.7 only with `--allow-untested-etcd 3.7`. Existing
+    installations may still pass that flag, so the test runs one manager with it and one without.
+    """
     old, new = require_etcd_version("3.6"), require_etcd_version("3.7")
     with empty_cluster("etcd") as cluster:
         create_cluster(cluster, old)

@@ -12,7 +12,9 @@ FILE = "/run/strongroom-agent/secrets/web/db-password"
 
 
 def type_command(machine, command, reply="person"):
-    """Run a command from the manual. `setup` runs on a terminal, and gets `reply` at its prompt."""
+    """Run a command on `machine`, and return its output. `strongroom setup` is interactive, so it
+    runs on a pseudo-terminal with `reply` as its input.
+    """
     if not command.startswith(SETUP):
         return machine.ok(command)
     return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{reply}\n".encode())
@@ -46,7 +48,9 @@ def list_names(machine, kind):
 
 
 def kill_at(machine, command, step, delay_s=0.0):
-    """Start `setup`, and kill its process group `delay_s` seconds after it prints `step`."""
+    """Start the `strongroom setup` command line `command`, and wait until its output contains the
+    text `step`. Kill its process group `delay_s` seconds later.
+    """
     with subprocess.Popen(
         machine.words(f"echo $$; exec setsid {command}"),
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,

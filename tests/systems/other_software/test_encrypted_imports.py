@@ -97,7 +97,10 @@ def run_script(user, script, *wrapper):
 
 
 def encrypt_and_import(user, name, encrypt, plain):
-    """Encrypt a file, try to import it or its folder, and return the error message."""
+    """Encrypt the text `plain` into the file `name` with the shell command `encrypt`. Run `secret
+    import` on that file, or on its folder if `name` includes one. The import must fail; return its
+    error message.
+    """
     (user.home / "plain").write_text(plain)
     source = Path(name).parts[0]
     return run_script(

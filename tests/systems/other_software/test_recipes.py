@@ -30,7 +30,9 @@ SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 
 
 class Recipe:
-    """Runs a program with the flags from one row of the manual's table of recipes."""
+    """Runs a third-party program as a Strongroom service, with exactly the flags and command that
+    the manual's "Recipes" table recommends for that program.
+    """
 
     def __init__(self, cluster, title, stack):
         row = rf"^\| {title} \| `(.*?)` \| `(.*?)` \|"
@@ -120,7 +122,9 @@ def fetch_status(connection, token=""):
 
 
 def rotate_tls_key(recipe, directory, connects, prepare=lambda: None):
-    """Rotate the server's TLS key twice, and check that it presents each new certificate."""
+    """Start the server program of `recipe` with its TLS key and certificate stored as a secret.
+    Rotate that secret twice, and check each time that the server presents the new certificate.
+    """
     first, *later = pems = [directory / f"{number}.pem" for number in range(3)]
     for pem in pems:
         run_in(
@@ -140,7 +144,9 @@ def rotate_tls_key(recipe, directory, connects, prepare=lambda: None):
 
 
 def rotate_token(recipe):
-    """Rotate a token twice; check that the program restarts and accepts only the new one."""
+    """Start the HTTP server of `recipe` with its access token stored as a secret. Rotate that
+    secret twice, and check each time that the server restarts and accepts only the new token.
+    """
 
     def status(token):
         return fetch_status(HTTPConnection("127.0.0.1", recipe.port, timeout=30), token)

@@ -388,7 +388,10 @@ def test_commands_suggested_by_setup_work_after_the_managers_ip_address_changes(
 
 
 def test_running_as_root_writes_no_bytecode_into_the_users_venv(machine):
-    """Imitates uv, which installs no bytecode and has Python import `_virtualenv` at startup."""
+    """Otherwise `sudo strongroom` would leave root-owned files that the user cannot delete. The
+    test imitates a virtual environment made by uv, which has no precompiled bytecode and imports an
+    extra module, `_virtualenv`, at startup.
+    """
     machine.ok("find strongroom-venv -name __pycache__ -prune -exec rm -r {} +")
     machine.ok(f"cd {PACKAGE}/.. && touch _virtualenv.py && echo import _virtualenv > first.pth")
     machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom-venv/bin/strongroom-agent --help")

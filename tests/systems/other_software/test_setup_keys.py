@@ -35,7 +35,9 @@ def read_key(machine, command, stdin=b""):
 
 
 def interrupt_at(machine, command, method, patch="pass"):
-    """Kill setup when it calls this method of `LocalManager`; return its standard output."""
+    """Run the `strongroom setup` command line `command`, patched to kill itself when it calls the
+    `LocalManager` method named `method`. Return what it had written to standard output.
+    """
     program = (
         "import os, runpy; from strongroom.cluster.features.setup import choices, local_manager; "
         f"local_manager.LocalManager.{method} = lambda _: os.kill(os.getpid(), 9); {patch}; "

@@ -78,7 +78,9 @@ class Shop:
         (self.directory / name).write_text(self.files()[name].replace(old, new))
 
     def start(self, name):
-        """Run a Compose service's command locally with its secrets, and return its output."""
+        """Simulate starting the container of the Compose service `name`: run its command as a local
+        process, with the service's secrets. Return the standard output.
+        """
         printed = self.ok("docker-compose", "config", "--format", "json").replace("$$", "$")
         service = json.loads(printed)["services"][name]
         volume = self.directory.parent
@@ -289,7 +291,10 @@ services:
 def test_compose_adopt_migrates_passwords_of_databases_with_common_health_checks(
     shop, earlier, services
 ):
-    """Release 0.5.0 mistook a word in several common database health checks for a password."""
+    """In release 0.5.0, `compose adopt` mistook a word in common database health checks for a
+    password, and so did not migrate those databases. Running the current version on the same
+    project must migrate them.
+    """
 
     def list_moved(report):
         return sorted({row["service"] for row in report["moved"]})

@@ -26,9 +26,11 @@ KINDS = ["team", "team", "recovery-key", "unlock-key"]
 
 
 def create_rights(cluster: RunningCluster) -> ReleaseCluster:
-    """Create a 0.2.0 cluster with a team member, a group, an unlock key and a recovery key.
+    """Create a cluster of release 0.2.0 that gives access in four ways: a team membership, a
+    group's role in a team, an additional unlock key and a recovery key.
 
-    Store format 2 has no field that marks these access rights as suspended.
+    A restore must suspend all four, although release 0.2.0 stores them without a field for
+    suspension.
     """
     site = ReleaseCluster.initialise(cluster, V2, V2)
     admin = site.admin
@@ -50,9 +52,10 @@ def enrol_alice(site: ReleaseCluster) -> None:
 
 
 def try_rights(admin: ReleaseShell) -> set[bool]:
-    """Try to use each access right, and return the set of outcomes (True if it worked).
+    """Check whether the test cluster's team member, group, additional unlock key and recovery key
+    each have access. Return the set of results: `{True}` if all do, `{False}` if none does.
 
-    As a side effect, this writes a backup file named `newest`.
+    To check the two keys, this writes a backup file named `newest`.
     """
     (admin.home / "newest").unlink(missing_ok=True)
     admin.ok("backup", "create", "newest")
@@ -65,7 +68,9 @@ def try_rights(admin: ReleaseShell) -> set[bool]:
 
 
 def restore_newest(site: ReleaseCluster, release: Release) -> None:
-    """Erase the manager's data, restore the last backup with `release`, and enrol Alice again."""
+    """Erase the manager's data, and restore the backup file named `newest` with the Strongroom
+    version `release`. Then give the test operator `alice` new credentials for the restored cluster.
+    """
     (manager,) = site.cluster.managers
     manager.kill()
     shutil.rmtree(manager.base / "data")

@@ -48,7 +48,9 @@ def ok(script: str) -> str:
 
 
 def enter_at_terminal(place: Path, command: str, last_words: str) -> int:
-    """Run a command on a terminal; wait for `last_words`, and return its exit code."""
+    """Run a command as the unprivileged test user on a pseudo-terminal. Wait until it prints the
+    text `last_words` and exits, and return its exit code.
+    """
     words = ("as-user", "bash", "-c", command)
     with closing(Terminal(User(place, place), *words, env=dict(os.environ))) as terminal:
         terminal.read_until(last_words, TIMEOUT_S)
@@ -79,7 +81,9 @@ def mock_swap(*services: str) -> None:
 
 
 def simulate_pull(*files: str) -> str:
-    """Change source files, as `git pull` does; return a word that only the new ones have."""
+    """Simulate a `git pull` by appending a comment with a random word to each source file. Return
+    that word, by which a test can recognise the updated code.
+    """
     word = f"pulled-{os.urandom(4).hex()}"
     ok("\n".join(f"echo '# {word}' >> {file}" for file in files))
     return word

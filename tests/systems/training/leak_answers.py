@@ -189,8 +189,10 @@ def build_log_edit(expression: str) -> str:
 
 
 def build_mount_script(volume: str, options: str, read: str) -> str:
-    """Return commands that mount `volume` in the exercise's two workloads, and make the sample
-    program `pay.py` get its key from the expression `read`.
+    """Return a shell script that edits a training exercise's Kubernetes Deployment and CronJob, so
+    that they get their API key from the mounted `volume` instead of an environment variable.
+
+    `read` is the Python expression with which the exercise's application then reads the key.
     """
     return f"""rm shop/secret.yaml; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
         sed -i '/envFrom/,$d' shop/deployment.yaml

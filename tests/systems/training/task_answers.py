@@ -443,8 +443,11 @@ WALKS = (
 def run_walk(
     place: LabSandbox, chosen: Walk, variant: int, engine: str, *, wait_s: int = 0
 ) -> list[str]:
-    """Start an exercise, wait `wait_s` seconds, and enter the sample answers of `chosen`. Return a
-    message for each failed command, wrong grade or leftover of the lab.
+    """Start a training exercise, wait `wait_s` seconds, and then run the scripted student attempts
+    in `chosen`, grading each one.
+
+    Return a list of problems: commands that failed, attempts that were graded wrongly, and anything
+    that the exercise did not clean up.
     """
     answers = [(f"sleep {wait_s}", "Not solved yet:"), *chosen.answers]
     script = ""

@@ -29,7 +29,9 @@ SCENE = "document.querySelector('.scene').innerText"
 
 @dataclass(frozen=True)
 class Room:
-    """Runs the commands of a trainer and a student in the same class."""
+    """A simulated classroom, in which a test runs `strongroom lab` commands as a trainer and as a
+    student.
+    """
 
     place: LabSandbox
     port: int
@@ -44,7 +46,9 @@ class Room:
 
     @contextmanager
     def start_board(self, *flags: str) -> Iterator[str]:
-        """Start the trainer's progress board, and yield its startup output."""
+        """Start the web server that shows a trainer the students' progress, and yield the text that
+        it prints at startup.
+        """
         file = ("--file", str(self.place.root / "class.key"))
         command = self.place.command("class", "page", *file, "--listen-port", str(self.port))
         with subprocess.Popen([*command, *flags], stdout=subprocess.PIPE, text=True) as board:
@@ -77,7 +81,9 @@ class Room:
                 lab.communicate(timeout=TIMEOUT_S)
 
     def type(self, script: str) -> None:
-        """Run commands in a second terminal."""
+        """Run a shell script in the running exercise's directory and environment, as a student
+        would in a second terminal. Assert that the script succeeds.
+        """
         layout = self.place.layout
         prepare = f". {layout.state}/env; PATH={layout.apps}/words:$PATH; cd {layout.task}\n"
         prepare += "LAB_ENGINE=etcd\n"

@@ -108,7 +108,9 @@ async def test_udp_relay_drops_datagrams_only_between_partitioned_nodes() -> Non
 
 
 async def send_request(relay: StreamRelay, source: int) -> bytes:
-    """Send a request as member `source`; return the reply, or no bytes if the relay blocks it."""
+    """Send a request through the TCP relay, posing as the Raft member with the id `source`. Return
+    the reply, or empty bytes if the relay blocks the request.
+    """
     host, _, port = relay.address("b").rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(REQUEST % source)
@@ -123,7 +125,9 @@ async def send_request(relay: StreamRelay, source: int) -> bytes:
 
 
 async def test_tcp_relay_blocks_requests_between_partitioned_nodes() -> None:
-    """During a partition, the relay also blocks unknown senders, which could be on either side."""
+    """The lab simulates network partitions with a relay between Raft nodes. During a partition, the
+    relay must also block senders that it cannot identify, because they could be on either side.
+    """
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write((await reader.readuntil(b"\r\n\r\n"))[:4])
@@ -146,7 +150,9 @@ async def test_tcp_relay_blocks_requests_between_partitioned_nodes() -> None:
 
 
 def test_conformance_report_separates_passed_failed_and_unsupported_tests(tmp_path: Path) -> None:
-    """Runs three conformance tests against etcd and raftos, one for each outcome on raftos."""
+    """The report compares etcd with the Raft library raftos. The test selects three conformance
+    tests: one that raftos passes, one that it fails, and one that needs a feature that it lacks.
+    """
     library = install_raftos()
     words = ["--python", str(library.python), "--etcd", str(require_etcd()), "--only", SORTS]
     program = [sys.executable, "-m", "lab.raftos.conformance"]

@@ -40,7 +40,9 @@ def place() -> Iterator[LabSandbox]:
 
 @pytest.fixture
 def signals() -> Iterator[None]:
-    """Restore pytest's signal handlers, which the lab replaces."""
+    """Restore pytest's signal handlers after a test, because a lab cluster that is started in this
+    process installs its own.
+    """
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     before = {number: signal.getsignal(number) for number in numbers}
     yield
@@ -49,7 +51,9 @@ def signals() -> Iterator[None]:
 
 
 def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
-    """Run commands as the learner's shell does."""
+    """Run a bash script with the working directory and environment that a student has during an
+    exercise. Return the finished process.
+    """
     return subprocess.run(
         ["bash", "-ec", script],
         env=desk.environment(lab),
@@ -63,14 +67,18 @@ def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
 
 
 def run_task(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
-    """Start an exercise with `command`, and feed `script` to its shell."""
+    """Start a training exercise with `command`, and send `script` as input to the shell that it
+    opens for the student. Return the finished process.
+    """
     return subprocess.run(
         command, input=script, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )
 
 
 def group_tasks_by_cluster() -> list[list[Task]]:
-    """Return the exercises that need a cluster, grouped by the managers that they need."""
+    """Group the training exercises by the names of the managers that they need, so that each group
+    can share one cluster. Exercises that need no cluster are left out.
+    """
     clusters: dict[tuple[str, ...], list[Task]] = {}
     for task in TASKS:
         if task.managers:
@@ -121,8 +129,9 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
 def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(
     place: LabSandbox, kind, engine
 ):
-    """To be sure that the manager's background jobs have run, the test creates a service and
-    rotates its secret before solving the exercise.
+    """In this exercise, a student must find a corrupted record in the store. The manager's
+    background jobs may meet that record first, which must not spoil the exercise. The test makes
+    them run by creating a service and rotating its secret.
     """
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
@@ -182,8 +191,9 @@ def test_leak_exercise_accepts_correct_fixes_and_rejects_incomplete_fixes(place,
 
 
 def test_exercise_accepts_steps_that_are_done_out_of_order(place: LabSandbox) -> None:
-    """Hints follow a student's progress even if the student never runs `check`, and a correct step
-    done out of order does not count as a failure.
+    """A student who completes step 5 of an exercise before step 3 is told that it is correct, and
+    no failure is recorded. Hints also skip the completed steps, even if the student has not yet had
+    them graded with `check`.
     """
     steal = leak_answers.steal_key("ci-log")
     steps = {
@@ -251,8 +261,8 @@ def test_cli_of_the_mock_external_api_prints_its_usage_without_arguments(place: 
 
 @pytest.mark.needs_root
 def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: LabSandbox) -> None:
-    """A newly created cluster with the same secret names and no failing nodes could be mistaken for
-    a restored one.
+    """A student could skip the restore, and create a new, healthy cluster with the same secret
+    names. The exercise's grader must not mistake that for the restored cluster.
     """
     script = """
         strongroom init --engine etcd --admin-socket $LAB/m1/admin.sock --unlock-key-file new.key

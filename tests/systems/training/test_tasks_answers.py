@@ -40,8 +40,9 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
 
 @pytest.mark.needs_root
 def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
-    """Every exercise variant must run for a minute before it is graded, so one test runs them all
-    in parallel.
+    """Students take time, so grading must still be correct after an exercise has run for a minute.
+    Waiting for each variant in turn would be slow, so this single test runs the variants in
+    parallel.
     """
     free: Queue[LabSandbox] = Queue()
 

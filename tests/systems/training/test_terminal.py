@@ -29,7 +29,9 @@ def place() -> Iterator[LabSandbox]:
 
 @pytest.fixture
 def terminal(user: User) -> Iterator[Terminal]:
-    """Yield a terminal with dash, which unlike bash never repairs the terminal's settings."""
+    """Yield a pseudo-terminal that runs the shell dash. Bash would hide bugs here, because it
+    repairs terminal settings that a program has left broken.
+    """
     opened = Terminal(user, "dash", "-i", env=user.environment | {"PS1": OUTSIDE})
     opened.read_until(OUTSIDE)
     enter(opened, f"stty columns {COLUMNS}", OUTSIDE)

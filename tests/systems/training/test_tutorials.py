@@ -43,7 +43,9 @@ def list_commands(page: str) -> list[tuple[str, str]]:
 
 
 def normalise_line(text: str, place: LabSandbox | None = None) -> str:
-    """Normalise the paths, numbers, times and spaces that differ between runs."""
+    """Replace the paths, numbers, times and spacing that vary between runs with fixed text, so that
+    a line of real output can be compared with a tutorial's sample output.
+    """
     if place is not None:
         text = text.replace(str(place.layout.runtime), "/run/strongroom-lab")
         text = text.replace(str(place.layout.state), ".lab")
@@ -55,7 +57,9 @@ def normalise_line(text: str, place: LabSandbox | None = None) -> str:
 
 
 def find_missing_line(excerpts: list[str], output: list[str]) -> str:
-    """Return the first line of the excerpts that is missing from the output or out of order."""
+    """Compare a tutorial's sample output (`excerpts`) with the real `output`. Return the first
+    sample line that is missing or out of order, or an empty string if there is none.
+    """
     rest = iter(output)
     for excerpt in excerpts:
         for line in excerpt.splitlines():

@@ -20,17 +20,20 @@ class Attempt(NamedTuple):
     """The role that the password belongs to, or the error."""
 
     def is_excused_by(self, down_s, up_s):
-        """Return whether an outage from `down_s` to `up_s` explains this failed attempt. No outage
-        explains a refused password.
+        """Return whether this failed attempt to log in or read a secret can be blamed on an outage
+        between the times `down_s` and `up_s`. If the database rejected the password, the outage is
+        never to blame.
         """
         is_cut_off = re.search("timeout expired|Network is unreachable", self.result)
         return self.end_s > down_s and self.start_s < up_s and (self.kind == "get" or is_cut_off)
 
 
 class Application:
-    """A sample application that keeps logging in to a database from a test machine.
+    """A sample application on a test machine, which logs in to a database over and over with a
+    password from Strongroom.
 
-    With `restarted`, it reads the password from its environment and restarts at each rotation.
+    If `restarted` is true, it gets the password in an environment variable, and is restarted
+    whenever the password is rotated.
     """
 
     def __init__(self, machine, *, restarted=False):
@@ -49,7 +52,10 @@ class Application:
         machine.ok("sudo systemctl enable --now web")
 
     def wait_for_success(self, old_roles=()):
-        """Wait until new attempts of each kind succeed with a database role outside `old_roles`."""
+        """Wait until the application next succeeds at logging in to the database and, if it uses
+        `strongroom-agent get`, at fetching its credentials. Attempts that use one of the outdated
+        database users in `old_roles` do not count.
+        """
         now_s = time.time()
 
         def has_succeeded():
@@ -66,8 +72,8 @@ class Application:
         self._since_s = time.time()
 
     def check_attempts(self):
-        """Assert that the application had no unexpected login or read failure since the last check,
-        and return the number of attempts checked.
+        """Assert that all of the application's database logins and secret reads since the previous
+        call succeeded, except during a known outage. Return how many were checked.
         """
         attempts = self._read(self._since_s)
         outages = {"get": self._read_agent_outage(), "login": self.machine.moved_s}
@@ -91,7 +97,9 @@ class Application:
         ]
 
     def _read_agent_outage(self):
-        """Return when systemd last began to stop the agent, and when the agent was ready again."""
+        """Return the start and end of the agent's latest downtime as Unix times, according to
+        systemd.
+        """
         down_us, up_us = (
             int(
                 self.machine.ok(

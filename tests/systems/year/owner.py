@@ -86,7 +86,9 @@ class Owner:
         time.sleep(2)
 
     def type(self, machine, command):
-        """Run a command on a terminal, reply to any setup prompt, and return the output."""
+        """Run a command on a pseudo-terminal of `machine`, assert that it succeeds, and return its
+        output. If `strongroom setup` asks who should unlock the manager, reply `systemd`.
+        """
         self.typed.append(command)
         done = machine.run(f"script -qec {shlex.quote(command)} /dev/null", b"systemd\n")
         output = re.sub(r"\r|\x1b\[J", "", done.stdout.decode()).removeprefix("systemd\n")
@@ -97,7 +99,10 @@ class Owner:
         return output
 
     def find_advice(self, machine, command, pattern):
-        """Repeat a read-only command until its output matches `pattern`; return the first group."""
+        """Return the fix that a diagnostic command, such as `strongroom status`, suggests.
+        `command` is repeated until its output matches the regular expression `pattern`, whose first
+        group must capture the suggestion.
+        """
 
         def search():
             return re.search(pattern, machine.run(f"{command} 2>&1").stdout.decode())
@@ -152,7 +157,9 @@ class Owner:
                 application.judge_from_recovery()
 
     def live_through(self, event):
-        """Run `event`, rotate the password, and check that the applications kept working."""
+        """Run the function `event`, which simulates an incident such as a reboot or an upgrade.
+        Then rotate the database password, and check that the sample applications kept working.
+        """
         print(f"== {event.__name__}")
         start_s, self.typed = time.monotonic(), []
         event(self)

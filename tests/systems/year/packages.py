@@ -21,7 +21,10 @@ def git(*words):
 
 
 def download_newest(directory, python=None):
-    """Download the newest allowed dependencies for `python`, by default the system's Python."""
+    """Download into `directory` the newest versions of Strongroom's dependencies that
+    pyproject.toml allows. They are chosen for the interpreter `python`, by default the system's
+    Python.
+    """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     _download(directory, wanted, python)

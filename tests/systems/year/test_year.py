@@ -55,9 +55,10 @@ def a_restart_of_the_agents(owner):
 
 
 def a_rotation_by_hook(owner):
-    """Rotate the database password through its rotation hook.
+    """Simulate an administrator who rotates the database password with the command from the manual.
 
-    The caller rotates it again after every simulated event, so this tests two rotations in a row.
+    The simulation also rotates that password after each of its events, so this event tests two
+    rotations in a row.
     """
     owner.type(owner.desk, read_page_commands("hooks#use-a-hook")[2])
 
@@ -80,7 +81,9 @@ def a_new_host_name(owner):
 
 
 def a_late_clock(owner):
-    """Reboot the machines with an outdated clock, as without a battery, and then correct it."""
+    """Reboot all machines while their clocks are two weeks behind, as happens without a clock
+    battery. Once the applications work again, move the clocks forward.
+    """
     machines = owner.machines.values()
     for machine in machines:
         machine.reboot()
@@ -191,7 +194,9 @@ def a_restore_onto_a_new_machine(owner):
 
 
 def follow_the_manager(owner):
-    """Give the second node the manager's new address, because there is no DNS."""
+    """After the manager's IP address has changed, give the new address to the node `n1`, if that
+    node exists. The test network has no DNS through which the node could find it.
+    """
     if n1 := owner.machines.get("n1"):
         advice = owner.find_advice(n1, AGENT_STATUS, r"`(sudo .*?)`.*--update-address`\)")
         owner.type(n1, advice.replace("HOST", owner.desk.address))
@@ -232,8 +237,8 @@ def test_installation_survives_a_year_of_upgrades_outages_and_restores():
 
 
 def test_installation_of_release_0_7_0_keeps_working_after_an_upgrade():
-    """Release 0.7.0 needs its own upgrade test: the simulation of a whole year starts from 0.4.0,
-    whose systemd units and store format are older.
+    """The main test of this module upgrades only from release 0.4.0. Release 0.7.0 has different
+    systemd units and a newer store format, so an upgrade from it needs a separate test.
     """
 
     def an_upgrade_from_0_7_0(owner):
@@ -246,8 +251,9 @@ def test_installation_of_release_0_7_0_keeps_working_after_an_upgrade():
 
 
 def test_restore_after_losing_all_nodes_ends_with_a_working_password():
-    """When all nodes are lost, none can tell the restored cluster which passwords were rotated
-    after the backup.
+    """The database password is rotated after the backup, so the backup holds a password that no
+    longer works. No node survives to report that rotation, but the restore procedure must still
+    leave the application able to log in.
     """
 
     def a_backup(owner):

@@ -107,7 +107,9 @@ async def send_request(
 
 
 class ApiLab:
-    """A manager's main API and join API, with methods that send requests to them."""
+    """Runs a manager's two HTTP APIs in the test process: the main API, and the one through which
+    new nodes join. Its methods send requests to them without a network.
+    """
 
     def __init__(self, stores: StoreFixture, store: SealedStore) -> None:
         self.control = ControlLab(stores, store)
@@ -130,7 +132,9 @@ class ApiLab:
         return RequestLog(limits, clock, self.control.entropy, self.metrics, "api")
 
     async def initialise(self) -> None:
-        """Store the certificate authorities, a manager, the admin `ada` and the auditor `aud`."""
+        """Fill the store with a minimal cluster: its certificate authorities, one manager, and two
+        operators, `ada` (an admin) and `aud` (an auditor).
+        """
         await self.control.initialise()
         for name, role in (("ada", OperatorRole.ADMIN), ("aud", OperatorRole.AUDITOR)):
             await self.control.write(
@@ -147,7 +151,9 @@ class ApiLab:
         headers: Mapping[str, str] | None = None,
         address: str = "10.0.0.1",
     ) -> ApiResponse:
-        """Send a request as the operator `as_`. A body that is not bytes is sent as JSON."""
+        """Send a request to the manager's API, authenticated as the operator whose name is `as_`,
+        and return the response. `body` is encoded as JSON unless it is already bytes.
+        """
         caller = build_caller(Kind.OPERATOR, as_) if as_ else None
         return await send_request(
             self.api,
@@ -160,7 +166,9 @@ class ApiLab:
         )
 
     async def send_anonymously(self, method: str, target: str, body: object = b"") -> ApiResponse:
-        """Send a request to the listener that needs no client certificate."""
+        """Send a request without a client certificate to the API through which new nodes join, and
+        return the response.
+        """
         return await send_request(self.join_api, method, target, _encode_body(body))
 
     async def join_node(self, name: str) -> Caller:
@@ -173,7 +181,9 @@ class ApiLab:
 
 
 def build_caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
-    """Return the caller that TLS would derive from a client certificate."""
+    """Return the `Caller` (an authenticated client's identity) that the API would get from a TLS
+    client certificate with this kind, subject and serial number.
+    """
     return Caller(SpiffeId(TRUST_DOMAIN, kind, subject), serial, f"{kind}/{subject}", 9e9)
 
 

@@ -26,7 +26,9 @@ LISTENERS = ("api", "join", "metrics", "admin")
 
 
 async def request_all_routes(app: FastAPI) -> dict[str, int]:
-    """Return the status of a request to each route."""
+    """Send an unauthenticated request to every route of `app`. Return a dict from "METHOD path" to
+    the HTTP status of the response.
+    """
     return {
         f"{method} {route.path}": (
             await send_request(app, method, re.sub("{.*?}", "1", route.path))
@@ -65,7 +67,9 @@ async def test_head_requests_are_served_only_on_routes_that_declare_the_method(l
 
 
 def build_recording_app(calls: list[dict[str, Any]]) -> FastAPI:
-    """Return an application whose handler appends its arguments to `calls`."""
+    """Return a FastAPI application with one route, which appends the parsed path and query
+    parameters of each request to `calls`.
+    """
     router = Router()
 
     @router.get("/plain/{name}")

@@ -40,11 +40,13 @@ async def test_client_that_saw_a_write_on_one_manager_also_sees_it_on_another(
         assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
-async def test_client_told_that_a_secret_name_is_taken_finds_that_secret_on_another_manager(
+async def test_secret_that_caused_a_name_conflict_is_visible_on_another_manager(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
-    """A 409 response carries the store revision, so a client can ask any other manager to catch up
-    to that revision before it responds.
+    """A manager that lags behind could deny that a secret exists just after another has said that
+    its name is taken. To prevent this, the 409 response carries the store's revision. The client
+    sends that revision with its next request, and the lagging manager catches up before it
+    responds.
     """
     other = ApiLab(stores, await stores.open("m2", "b2"))
     for number in range(5):
@@ -73,7 +75,10 @@ async def test_request_succeeds_if_it_waits_for_a_store_revision_that_changed_no
 
 
 async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> None:
-    """Waiting for the revision would occupy one of the slots for concurrent requests."""
+    """A client can ask a manager to catch up to a given store revision before it responds. If that
+    revision does not exist yet, the manager must not wait, because waiting requests would use up
+    its limit on concurrent requests.
+    """
     seen = str(lab.store.revision(lab.store.view.revision + 1_000))
     async with asyncio.timeout(5):
         response = await lab.request("GET", "/v1/secrets", headers={"strongroom-revision": seen})
@@ -88,8 +93,10 @@ async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> N
 async def test_revision_header_is_refused_if_it_comes_from_a_restore_unknown_to_the_manager(
     lab: ApiLab, counter: int, status: int
 ) -> None:
-    """A client's revision header from before the store's latest restore is accepted, however high
-    its number.
+    """Clients send the last store revision that they saw, which includes a count of the store's
+    restores. If that count is higher than the manager's, the manager is out of date and responds
+    with 503. If it is lower, the revision predates a restore, and the request succeeds whatever its
+    revision number.
     """
     headers = {"strongroom-revision": f"{counter}.other.999999"}
     assert (await lab.request("GET", "/v1/secrets", headers=headers)).status == status
@@ -189,7 +196,9 @@ async def test_malformed_label_is_refused(lab: ApiLab, label: str) -> None:
 
 @pytest.mark.threat("T-74")
 async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: ApiLab) -> None:
-    """The caller who has reached the limit can still send requests that do not wait."""
+    """Each caller may have only a limited number of long polls open. A caller at that limit gets
+    429 for another long poll, but its ordinary requests and an admin's long polls still succeed.
+    """
     await lab.request("POST", "/v1/secrets?name=db", b"v")
     path = "/v1/secrets/db/rotation"
     auditor = Principal(None, f"spiffe://{TRUST_DOMAIN}/operator/aud", Role.AUDITOR)

@@ -30,7 +30,9 @@ PLENTY = Rate(per_s=1_000, burst=1_000)
 
 
 class LimitedApp:
-    """The `Limits` middleware around an application whose requests a test can block."""
+    """A stub ASGI application behind the `Limits` middleware, which limits the rate, size and
+    concurrency of requests. A test can pause the application to keep requests in progress.
+    """
 
     def __init__(
         self, rate: Rate = PLENTY, sessions: Rate = PLENTY, concurrency: int = 8, reserved: int = 0
@@ -77,9 +79,11 @@ class LimitedApp:
         as_: str = "",
         certificate: str = "",
     ) -> int:
-        """Send a request and return its status, which is 403 for a rejected WebSocket.
+        """Send a request through the rate-limiting middleware, and return its HTTP status. A
+        rejected WebSocket counts as 403.
 
-        `length` is None for a chunked body. `as_` is an operator's name, or `node/NAME`.
+        `length` is the Content-Length header, or None for a chunked body. `as_` identifies the
+        caller: an operator's name, or `node/NAME` for a node.
         """
         sent: list[MutableMapping[str, Any]] = []
 
@@ -164,7 +168,9 @@ async def test_websocket_sessions_have_a_separate_rate_limit() -> None:
 async def test_caller_over_a_limit_is_logged_once_with_the_reason(
     reason: str, sent: dict[str, Any]
 ) -> None:
-    """No other log line would reveal a flood of reads or sessions."""
+    """Without this log line, an operator could not see who floods the API with read requests or
+    agent connections. It is written only once, so that the flood does not fill the log too.
+    """
     allowed = 0 if reason == "body" else 2
     limited = LimitedApp(Rate(per_s=1, burst=2), Rate(per_s=1, burst=2))
     with structlog.testing.capture_logs() as events:
@@ -198,7 +204,9 @@ async def test_caller_is_logged_for_exceeding_its_own_concurrency_limit_but_not_
 
 
 async def count_admitted(limited: LimitedApp, requests: Iterable[Mapping[str, Any]]) -> int:
-    """Send the requests concurrently and return how many the middleware admits."""
+    """Send the requests concurrently, and return how many of them the `Limits` middleware accepts
+    instead of rejecting at once.
+    """
     tasks = [asyncio.ensure_future(limited.request(**options)) for options in requests]
     for _ in range(3):
         await asyncio.sleep(0)
@@ -227,8 +235,9 @@ async def test_all_certificates_of_one_identity_count_toward_the_same_request_li
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("body", ["comes", "does not come"])
 async def test_nodes_cannot_take_request_slots_reserved_for_operators(body: str) -> None:
-    """Some request slots are reserved for operators. Neither nodes nor any single operator can fill
-    them all.
+    """The API handles a limited number of requests at once, and reserves part of that capacity for
+    operators. An admin's request must succeed even while many nodes and one other operator flood
+    the API.
     """
     limited = LimitedApp(concurrency=16, reserved=8)
     (limited.go_on if body == "comes" else limited.sent).clear()
@@ -277,7 +286,9 @@ async def test_rate_limiter_tracks_a_bounded_number_of_callers(
 
 
 async def test_addresses_of_one_ipv6_network_share_a_rate_limit() -> None:
-    """A single IPv6 host can send from 2**64 addresses."""
+    """A single IPv6 host can send from any address of its /64 network. If each address had its own
+    rate limit, that host could evade the limit by changing addresses.
+    """
     limited = LimitedApp(rate=Rate(per_s=1, burst=2))
     results = [await limited.request(f"2001:db8::{number}") for number in range(3)]
     assert results == [200, 200, 429]
@@ -308,7 +319,9 @@ ROUTES = {"takes": "/takes", "takes no query": "/none", "is FastAPI's": "/whole"
 
 
 def build_query_app() -> FastAPI:
-    """Return an application with HTTP routes with and without a query, and a WebSocket route."""
+    """Return a FastAPI application for testing the parsing of query strings. It has HTTP routes
+    that take query parameters, one that takes none, and a WebSocket route.
+    """
     router = APIRouter()
 
     @router.get("/takes")
@@ -333,12 +346,16 @@ def build_query_app() -> FastAPI:
 
 
 async def profile_request(app: FastAPI, path: str, parameters: int) -> tuple[ApiResponse, int]:
-    """Send a query with this many parameters; return the response and the function call count."""
+    """Send a GET request with the given number of query parameters. Return the response and, as a
+    measure of CPU cost, the number of function calls made while handling it.
+    """
     return await count_calls(send_request(app, "GET", f"{path}?{build_query(parameters)}"))
 
 
 async def profile_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str, Any]], int]:
-    """Open the WebSocket; return the server's messages and the number of function calls."""
+    """Open a WebSocket to `app` with the given number of query parameters. Return the ASGI messages
+    that `app` sent and, as a measure of CPU cost, the number of function calls made.
+    """
     sent: list[dict[str, Any]] = []
 
     async def receive() -> MutableMapping[str, Any]:
@@ -363,7 +380,9 @@ async def profile_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str,
 
 
 async def count_calls(call: Awaitable[T]) -> tuple[T, int]:
-    """Await `call`; return its result and the number of function calls that it took."""
+    """Await `call`, and return its result together with the number of Python and C function calls
+    made meanwhile. That number measures CPU cost without depending on timing.
+    """
     steps = 0
 
     def count(_frame: FrameType, event: str, _argument: object) -> None:
@@ -386,7 +405,9 @@ def build_query(parameters: int) -> str:
 
 @pytest.mark.parametrize("path", ROUTES.values(), ids=ROUTES)
 async def test_query_with_over_256_parameters_is_refused_without_parsing(path: str) -> None:
-    """A request has room for 10,000 query parameters, and parsing them all is expensive."""
+    """10,000 query parameters fit within the size limit of a request. If the manager parsed them
+    before refusing the request, a client could cheaply waste its CPU time.
+    """
     app = build_query_app()
     await profile_request(app, path, QUERY_PARAMETERS)  # warm up caches
     most, reading = await profile_request(app, path, QUERY_PARAMETERS)

@@ -48,7 +48,10 @@ class LimitedListener:
         return tls.client_context(self.authority.control_der, who.chain_pem, who.key_pem)
 
     def flood(self, kind: Kind, name: str, sent: bytes, count: int = 16) -> None:
-        """Open `count` connections with four certificates of one identity, and leave them open."""
+        """Flood the server as the node or operator `name`: open `count` connections, send the bytes
+        `sent` on each, and leave them open. The connections alternate between four certificates
+        that all identify this same client.
+        """
         contexts = [self.build_context(self.authority.issue(kind, name)) for _ in range(4)]
         for number in range(count):
             with contextlib.suppress(OSError):
@@ -56,7 +59,9 @@ class LimitedListener:
                 self.opened.enter_context(connection).sendall(sent)
 
     def serves(self, kind: Kind, name: str) -> bool:
-        """Return whether a new request from this identity succeeds."""
+        """Return whether the server responds with 200 to a request on a new connection from the
+        node or operator `name`.
+        """
         context = self.build_context(self.authority.issue(kind, name))
         with contextlib.suppress(Exception):
             sent = request([self.running.endpoint], "POST", "/", body=b"abc", context=context)
@@ -116,8 +121,8 @@ def test_flood_by_nodes_and_an_operator_does_not_block_another_operator(
 def test_request_flood_from_a_node_blocks_operators_if_per_caller_limits_are_disabled(
     listener: LimitedListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Shows that a total limit is not enough: if the same number of slots is given out first come,
-    first served, a node can fill them all.
+    """This control test shows why the API needs a connection limit for each caller. With only a
+    limit on the total, nodes can take every connection and lock an admin out.
     """
 
     def take(places: FairSlots, who: str, *, preferred: bool = False) -> bool:

@@ -33,7 +33,9 @@ def build_config(application: Application, lifespan: Literal["on", "off"]) -> uv
 
 
 def test_connection_without_a_tls_handshake_times_out() -> None:
-    """uvicorn alone would hold the connection for a minute."""
+    """By default, uvicorn waits a minute for a TLS handshake. The manager uses a shorter timeout,
+    so that silent clients cannot tie up its connections for that long.
+    """
     manager = ClusterAuthority().issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
     assert module.HANDSHAKE_TIMEOUT_S < 10
@@ -57,7 +59,9 @@ async def test_listener_without_sockets_is_refused() -> None:
 
 
 async def test_failed_application_startup_raises_instead_of_exiting() -> None:
-    """By default uvicorn calls sys.exit, which would end the whole manager."""
+    """By default, uvicorn calls `sys.exit` if an application fails to start. uvicorn runs inside
+    the manager's process, so that would end the whole manager.
+    """
     with socket.create_server(("127.0.0.1", 0)) as bound, pytest.raises(Unavailable):
         async with asyncio.timeout(30):
             await Listener(build_config(fail_startup, "on")).serve(sockets=[bound])

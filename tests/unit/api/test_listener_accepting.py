@@ -16,7 +16,9 @@ pytestmark = pytest.mark.threat("T-46")
 
 
 class Greeting(asyncio.Protocol):
-    """Sends `hello` after the TLS handshake, and closes the connection."""
+    """A server protocol that sends `hello` to each client after the TLS handshake, and then closes
+    the connection.
+    """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -77,7 +79,9 @@ async def read_greeting(port: int, authority: ClusterAuthority, source: str = "1
 
 
 async def is_closed_by_server(reader: asyncio.StreamReader) -> bool:
-    """Return whether the server closes within 2 s, well before its handshake timeout of 5 s."""
+    """Return whether the server closes this connection within 2 s. Its TLS handshake timeout is 5
+    s, so that timeout is not mistaken for a refusal.
+    """
     try:
         async with asyncio.timeout(2):
             return await reader.read() == b""

@@ -55,9 +55,11 @@ def server(request: pytest.FixtureRequest) -> Iterator[RunningListener]:
 
 @contextlib.contextmanager
 def shorten_timeouts() -> Iterator[None]:
-    """Shorten the timeouts for headers and bodies within the block.
+    """Reduce the server's timeouts for receiving request headers and bodies to 0.2 s during a
+    `with` block.
 
-    Requests that must succeed need the default timeouts on a busy machine.
+    Send requests that must succeed outside the block, because on a busy machine they could take
+    longer than that.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "HEAD_TIMEOUT_S", 0.2)
@@ -116,7 +118,9 @@ def test_unfinished_second_request_on_a_connection_times_out(server: RunningList
 def test_oversized_request_headers_close_the_connection(
     server: RunningListener, head: bytes
 ) -> None:
-    """The HTTP parser has no size limit of its own, and would buffer everything."""
+    """The HTTP parser has no size limit of its own. Unless the server closed the connection, a
+    client could exhaust the manager's memory with endless headers.
+    """
     filling = b"x: y\r\n" if head.endswith(b"\r\n") else b"a"
     sent = head + filling * (16 * module.HEAD_BYTES // len(filling))
     with connect(server) as large:
@@ -131,8 +135,9 @@ def test_oversized_request_headers_close_the_connection(
 def test_invalid_websocket_upgrade_gets_a_response_and_is_closed(
     server: RunningListener, more: bytes
 ) -> None:
-    """If the WebSocket parser rejects a request whose headers are complete, no timeout applies any
-    more, so the listener must close the connection itself.
+    """Once a request's headers have arrived, the server's header timeout no longer applies. If the
+    server rejected a WebSocket upgrade without closing the connection, that connection could stay
+    open for ever.
     """
     path = b"/" + b"a" * (0 if more else 9_000)
     head = b"GET " + path + b" HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
@@ -187,7 +192,10 @@ def test_connections_per_peer_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
 def test_listener_full_of_anonymous_connections_drops_one_from_the_busiest_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A new address always gets a connection, however many addresses flood the listener."""
+    """If the server refused new connections at its limit, a flood would lock everyone else out. It
+    closes the oldest connection of the IP address that has the most instead, so a new client can
+    always connect.
+    """
     monkeypatch.setattr(peer, "MAX_ANONYMOUS_CONNECTIONS", 4)
     cluster = ClusterAuthority()
     manager = cluster.issue(Kind.MANAGER)

@@ -54,7 +54,9 @@ def loop_factory(request: pytest.FixtureRequest) -> LoopFactory:
 
 
 async def echo_identity(scope: Scope, receive: Receive, send: Send) -> None:
-    """Respond with the caller's identity. On a WebSocket, do so for each message."""
+    """Act as an ASGI application that responds with the identity in the client's certificate. On a
+    WebSocket, send that identity in reply to every message.
+    """
     caller = caller_of(scope)
     name = str(caller.identity) if caller is not None else "nobody"
     if scope["type"] == "websocket":
@@ -124,7 +126,10 @@ def test_websocket_handler_sees_the_identity_of_the_client_certificate(
 def test_every_keep_alive_request_has_the_callers_identity(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """uvicorn creates a new ASGI scope for each request of a connection."""
+    """A client's certificate is checked once per connection, but uvicorn creates a new ASGI scope
+    for each request. The identity must be in every scope, or later requests on that connection
+    would appear anonymous.
+    """
     who = cluster.issue(Kind.NODE, "n1")
     context = tls.client_context(cluster.control_der, who.chain_pem, who.key_pem)
     with (
@@ -206,7 +211,10 @@ def test_shutdown_does_not_fail_after_the_client_closed_its_websocket(
 def test_closed_connections_are_freed_without_the_garbage_collector(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """Each connection holds tens of kilobytes of TLS buffers, and the collector rarely runs."""
+    """Each connection holds tens of kilobytes of TLS buffers, and Python's cycle collector rarely
+    runs. If closed connections were part of reference cycles, their buffers would pile up in the
+    manager's memory.
+    """
     who = cluster.issue(Kind.NODE)
 
     def known() -> int:
@@ -228,7 +236,9 @@ def test_closed_connections_are_freed_without_the_garbage_collector(
 def test_disconnecting_an_identity_closes_all_its_connections_and_no_others(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """The identity's connections are closed even if they use different certificates."""
+    """A node can have connections with several certificates, for example after a renewal.
+    Disconnecting that node must close all of them, whichever certificate they use.
+    """
     thief, renewed = (cluster.issue(Kind.NODE, "thief") for _ in range(2))
     with (
         open_websocket(cluster, server, thief) as first,
@@ -301,8 +311,8 @@ def test_client_certificate_is_refused_if_expired_by_the_managers_clock(
 def test_client_certificate_from_another_trust_domain_is_refused(
     cluster: ClusterAuthority, server: RunningListener
 ) -> None:
-    """To show that the trust domain causes the refusal, a certificate that differs only in having
-    the cluster's trust domain is accepted.
+    """The trust domain is the cluster's name in a certificate. The test connects with two
+    certificates that differ only in that name, to prove that nothing else causes the refusal.
     """
     with open_websocket(cluster, server, cluster.forge(["spiffe://lab.test/node/x"])) as known:
         assert fetch_identity_over(known) == "spiffe://lab.test/node/x"

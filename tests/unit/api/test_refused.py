@@ -15,7 +15,9 @@ pytestmark = pytest.mark.threat("T-16")
 
 
 class CapturedLog:
-    """A listener's `LimitedLog`, together with the events that it logged."""
+    """Holds a `LimitedLog`, which logs callers that exceed an API limit, and the log events that it
+    has written.
+    """
 
     def __init__(self, events: Sequence[Mapping[str, Any]]) -> None:
         self.clock = ManualClock()
@@ -77,8 +79,9 @@ def test_throttled_anonymous_callers_are_not_logged(captured: CapturedLog) -> No
 
 
 def test_number_of_logged_callers_per_minute_is_bounded(captured: CapturedLog) -> None:
-    """Recently logged callers are remembered in a table of limited size. A full table evicts none
-    early, because an evicted caller would be logged repeatedly.
+    """To log each rate-limited caller only once a minute, the manager remembers logged callers in a
+    table of fixed size. When the table is full, further callers are not logged. Evicting entries
+    instead would let the same callers be logged again and again.
     """
     for _ in range(2):
         for number in range(MAX_LOGGED_CALLERS + 100):

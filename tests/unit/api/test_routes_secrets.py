@@ -60,7 +60,10 @@ async def test_secret_routes_never_return_the_value(lab: ApiLab) -> None:
     "target", ["/v1/secrets?name=new", "/v1/secrets/db/versions", "/v1/configs?name=new"]
 )
 async def test_multipart_form_is_refused_as_a_value(lab: ApiLab, target: str) -> None:
-    """`curl -F` sends a multipart form. `curl -d` declares a form too, but sends the raw value."""
+    """`curl -F` wraps a value in a multipart form, whose boundaries and headers would otherwise be
+    stored as part of the secret. `curl -d` also declares a form content type, but sends the bare
+    value, so it is accepted.
+    """
     await lab.control.create_secret("db", VALUE)
     form = b'--x\r\nContent-Disposition: form-data; name="file"\r\n\r\npw\r\n--x--\r\n'
     headers = {"Content-Type": "multipart/form-data; boundary=x"}

@@ -44,9 +44,11 @@ async def test_config_can_be_labelled_and_removed(lab: ApiLab) -> None:
 @pytest.mark.threat("T-53")
 @pytest.mark.parametrize("name", ["db", "DB", "db%2F1", "..%2Fsecrets%2Fdb", "*"])
 async def test_no_config_route_returns_a_secret(lab: ApiLab, name: str) -> None:
-    """The test tries every config route, including future ones, with each spelling of the name.
+    """Configs can be read back through the API, but secrets must not be. The test calls every
+    registered config route with a secret's name, and with variants such as a path traversal. No
+    response may contain the secret's value.
 
-    `test_config_content_can_be_read_back` shows that these routes do return content.
+    `test_config_content_can_be_read_back` shows that the same routes do return a config's content.
     """
     await lab.request("POST", "/v1/secrets?name=db", CANARY)
     await create_config(lab)

@@ -13,7 +13,9 @@ RED, BLUE = ("r1", "r3", "r5"), ("b1", "r2", "r4", "z9")
 
 @pytest.fixture
 async def team_lab(lab: ApiLab) -> ApiLab:
-    """The API with secrets and configs of two teams, and a deployer for each team."""
+    """Return a test API in which two teams, `red` and `blue`, each have secrets, configs and an
+    operator with the deployer role.
+    """
     for name in (*RED, *BLUE):
         team = "red" if name in RED else "blue"
         for kind in ("secrets", "configs"):

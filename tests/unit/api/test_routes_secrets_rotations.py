@@ -34,8 +34,9 @@ async def test_generated_value_is_not_in_any_response(lab: ApiLab) -> None:
 
 @pytest.fixture
 def generated_sizes(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """A list that records the size of each generated password. Any request for at least `LONG`
-    random bytes counts as a password.
+    """Return a list through which a test can see whether the manager generated a password. Each
+    time the manager draws at least `LONG` random bytes, their number is appended; shorter draws, as
+    for ids, are ignored.
     """
     sizes: list[int] = []
     entropy = lab.control.entropy

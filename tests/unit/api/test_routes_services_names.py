@@ -8,8 +8,8 @@ from tests.unit.api.lab import ApiLab
 
 @pytest.fixture
 async def team_lab(lab: ApiLab) -> ApiLab:
-    """A test API with two removed services of team blue, and an operator who has the deployer role
-    in team red.
+    """Return a test API in which the team `blue` has had two services, `api` and `pay`, both now
+    removed. The operator `rose` has the deployer role in another team, `red`.
     """
     red = OperatorRecord(
         id="rose", role=OperatorRole.DEPLOYER, labels={"team": "red"}, created_at=0.0,

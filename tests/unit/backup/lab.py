@@ -23,7 +23,9 @@ from tests.servers.manager.initialised_cluster import TRUST_DOMAIN, InitialisedC
 
 
 def build_operator(name: str, role: Role) -> Principal:
-    """Return an operator's principal."""
+    """Return the `Principal` (an authenticated identity with its rights) of an operator with this
+    name and role.
+    """
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, name)
     return Principal(identity, str(identity), role)
 
@@ -74,7 +76,9 @@ class BackupLab:
         return RecoveryKeys(self.founded.cases.requests)
 
     def context(self) -> RequestContext:
-        """Return the context for a new request from the admin."""
+        """Return a `RequestContext` with a new request id, for calling the manager's operations as
+        the test's admin.
+        """
         return RequestContext(ADA, self.founded.entropy.id(), "digest")
 
     async def add_secret(self, name: str, content: bytes = b"canary") -> None:
@@ -92,7 +96,7 @@ class BackupLab:
         return key
 
     async def create(self, name: str = "file.backup") -> Path:
-        """Write a backup."""
+        """Write a full backup of the test cluster to the file `name`, and return its path."""
         return await self.write(await self.backups.create(ADA), name)
 
     async def write(self, parts: AsyncIterator[bytes], name: str = "file.backup") -> Path:
@@ -103,7 +107,9 @@ class BackupLab:
 
 
 def verify_backup(path: Path, key: OpeningKey, *increments: Path) -> Verification:
-    """Verify a backup and its increments, and return the result."""
+    """Decrypt and verify the backup at `path`, together with any incremental backups that continue
+    it. Return the completed `Verification`.
+    """
     verification = Verification(OpenBackup.open(path, key, *increments))
     assert list(verification.run())
     return verification

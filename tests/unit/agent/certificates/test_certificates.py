@@ -201,7 +201,10 @@ def test_private_key_is_not_in_repr(cluster: ClusterAuthority) -> None:
 
 
 def test_manager_can_ask_a_node_to_renew_a_service_certificate_early(cluster: ClusterAuthority):
-    """The node delays the renewal by a random time, and does not repeat a pending request."""
+    """When a manager asks for an early renewal, the node waits a random time so that nodes do not
+    all renew at once. If the manager asks again while the node is waiting for the new certificate,
+    the node sends no second signing request.
+    """
     certificates = build_schedule()
     complete_renewal(certificates, cluster, 0.0)
     certificates.renew_early([RED.service_id, PLAIN.service_id, "gone"], 1.0)

@@ -98,7 +98,9 @@ async def test_zipapp_runs_from_bytecode_and_falls_back_to_source(node: Node, ar
 
 
 def test_zipapp_shebang_uses_given_python_path(tmp_path: Path) -> None:
-    """The python:3.x container images have no Python in /usr/bin."""
+    """The default shebang, /usr/bin/python3, does not suit the python:3.x container images, which
+    install Python in /usr/local/bin. The path must therefore be configurable.
+    """
     custom, plain = tmp_path / "told", tmp_path / "plain"
     build = [sys.executable, "-m", "strongroom.agent.cli.zipapp"]
     subprocess.run([*build, str(custom), "/usr/local/bin/python3"], check=True, timeout=60)
@@ -110,7 +112,9 @@ def test_zipapp_shebang_uses_given_python_path(tmp_path: Path) -> None:
 async def test_get_command_exits_3_for_a_secret_that_the_service_does_not_have(
     node: Node, archive: Path
 ):
-    """A missing and a forbidden secret give the same error, and nothing on standard output."""
+    """The error message does not say whether the secret is missing or forbidden, so a service
+    cannot discover other services' secrets. Nothing is written to standard output.
+    """
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "other")
     assert done.code == 3
     assert done.stdout == ""
@@ -118,7 +122,9 @@ async def test_get_command_exits_3_for_a_secret_that_the_service_does_not_have(
 
 
 async def test_get_command_exits_3_on_the_socket_of_another_service(node: Node) -> None:
-    """Root can connect to the socket, but is refused because it does not have the service's uid."""
+    """The test runs `get` as root. File permissions do not keep root from connecting to a service's
+    socket, but the agent refuses any caller that does not have that service's uid.
+    """
     socket = str(node.workload.socket_path("red"))
     done = await run("get", "db", "--socket", socket)
     assert done.code == 3
@@ -139,7 +145,9 @@ async def test_get_command_exits_3_on_the_socket_of_another_service(node: Node) 
 async def test_get_with_unwritable_stdout_exits_1_with_one_line_error(
     node: Node, archive: Path, redirected: str, code: int, message: str, newline: str
 ) -> None:
-    """Standard error must show neither a traceback nor the secret's value."""
+    """If `strongroom-agent get` cannot write a secret to standard output, its error message must
+    contain neither a traceback nor the secret's value.
+    """
     done = await run_in_shell(node, archive, f"get {newline} db {redirected}")
     assert done.code == code, done
     assert done.stderr.count("\n") == (1 if message else 0), done
@@ -193,7 +201,9 @@ async def test_refused_get_exits_3_when_stderr_is_unwritable(
 
 
 async def run_in_shell(node: Node, archive: Path, words: str) -> CommandResult:
-    """Run the zipapp as the service `red`; `words` holds its arguments and shell redirections."""
+    """Run the `strongroom-agent` zipapp `archive` from a shell, as the test service named `red`.
+    `words` is the rest of the command line, and may include redirections.
+    """
     return await node.run_exec("red", "/bin/sh", "-c", f"exec {PYTHON} -IS {archive} {words}")
 
 

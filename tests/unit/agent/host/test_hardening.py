@@ -39,7 +39,9 @@ def test_hardening_locks_memory_if_permitted_and_otherwise_reports_weak_protecti
 
 
 def test_agent_may_open_as_many_files_as_its_hard_limit_permits() -> None:
-    """Each service needs two file descriptors, and the soft limit is often only 1,024."""
+    """The agent needs two file descriptors for each service. It raises its soft limit, because the
+    usual 1,024 would restrict a node to about 500 services.
+    """
     script = (
         "import resource\n"
         "from strongroom.agent.host.hardening import harden_process\n"
@@ -56,8 +58,9 @@ def test_agent_may_open_as_many_files_as_its_hard_limit_permits() -> None:
 @pytest.mark.control("T-29", without="agent/host/hardening.py::harden_process")
 @pytest.mark.needs_root
 def test_hardened_process_cannot_be_read_by_its_own_uid() -> None:
-    """Hardening makes a process non-dumpable, so the kernel changes the owner of its
-    /proc/PID/environ to root.
+    """The agent marks its process as non-dumpable, so that other processes of the same user cannot
+    read its memory. The test checks a visible effect of that flag: /proc/PID/environ becomes owned
+    by root.
     """
     script = (
         "import os, sys\n"

@@ -77,7 +77,10 @@ async def test_retried_join_reuses_the_private_key_of_the_first_attempt(
 async def test_join_token_is_not_sent_to_a_cluster_that_did_not_create_it(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    """The node checks the root CA against the digest in the token before it sends the token."""
+    """A join token contains the digest of its cluster's root CA certificate. A node compares that
+    digest with the server's root certificate first, because otherwise an impostor could collect the
+    token.
+    """
     token = JoinToken.new("00" * 32, entropy)
     with pytest.raises(PermissionDenied, match="root certificate"):
         await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)

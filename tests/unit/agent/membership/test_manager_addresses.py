@@ -20,7 +20,10 @@ from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 
 @pytest.fixture(autouse=True)
 def settings_file(tmp_path, monkeypatch):
-    """The path of manager.toml. If the file exists, the agent also tries a manager on loopback."""
+    """Return a temporary path at which the agent looks for a manager's configuration file. If a
+    test creates that file, the agent assumes that a manager runs on the same machine, and also
+    tries the loopback address.
+    """
     file = tmp_path / "manager.toml"
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(file),))
     return file

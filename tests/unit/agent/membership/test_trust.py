@@ -26,8 +26,8 @@ from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 
 class TrustingManager(TlsPeer):
-    """A fake manager that serves `/v1/trust`, and reports its store's incarnation (an id that
-    changes at each restore).
+    """A fake manager whose `/v1/trust` response also has an `incarnation` field, which tests can
+    set. In a real cluster, that field changes whenever the store is restored from a backup.
     """
 
     incarnation = (1, "first")

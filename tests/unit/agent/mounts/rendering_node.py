@@ -42,16 +42,20 @@ def red(*files: FileSpec, **changes: object) -> ServiceAssignment:
 
 
 class Node:
-    """A real mount table, with helpers to assign the service `red` and to read its files."""
+    """A test node built on the agent's real `MountTable`, which manages the mounts that hold
+    services' secrets. Its methods deliver and read the files of a sample service named `red`.
+    """
 
     def __init__(self, run_dir: Path) -> None:
         self.config = AgentConfig(data_dir=run_dir / "data", run_dir=run_dir)
         self.table = MountTable(self.config)
 
     def apply(self, service: ServiceAssignment, **values: bytes) -> str:
-        """Mount or update the files of `service`, and return any error message.
+        """Create or update the secret files of `service`. Return the error message, or an empty
+        string on success.
 
-        Keyword arguments supply secret values: `s12=b"x"` is version 2 of secret `s1`.
+        Each keyword argument supplies a secret value. Its name is a two-character secret id
+        followed by a version: `s12=b"x"` is version 2 of the secret `s1`.
         """
         recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
         sent = [(VersionKey(k[:2], int(k[2:])), SecretBytes(v)) for k, v in values.items()]
@@ -60,7 +64,9 @@ class Node:
         return result.error
 
     def restart(self) -> None:
-        """Simulate an agent restart: a new mount table adopts the existing mounts."""
+        """Simulate an agent restart: replace the `MountTable` with a new one, which takes over the
+        existing secret mounts.
+        """
         self.table.close()
         self.table = MountTable(self.config)
         self.table.adopt()

@@ -23,9 +23,10 @@ def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
 
 
 def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
-    """Mount or update the given services in `table`.
+    """Make `table` create or update the secret files of the given services, and return the outcome.
 
-    Keyword arguments supply secret values: `a2=b"x"` is version 2 of secret `a`.
+    Each keyword argument supplies a secret value. Its name is a secret id followed by a version:
+    `a2=b"x"` is version 2 of the secret `a`.
     """
     recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
     sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]

@@ -32,7 +32,9 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 def table(config: AgentConfig) -> Iterator[MountTable]:
-    """A mount table whose services a and b leave no room in the memory budget for a third."""
+    """Yield a `MountTable` with two services, `a` and `b`. Their secrets use so much of the node's
+    memory budget that a third service of the same size does not fit.
+    """
     made = MountTable(config)
     large = bytes(400 * KIB)
     assert not collect_errors(apply(made, service("a"), service("b"), a1=large, b1=large))
@@ -79,8 +81,9 @@ def test_lowering_memory_budget_keeps_files_and_allows_rotation(
 
 
 def test_template_rendering_stops_once_the_output_exceeds_the_mount_size(config: AgentConfig):
-    """An invalid template comes after the templates that fill the mount. If rendering went on past
-    the size limit, it would report a syntax error.
+    """To detect whether rendering stops, the test puts a template with a syntax error after several
+    templates that overfill the mount. The agent must report the full mount; a syntax error would
+    show that it kept rendering.
     """
     table = MountTable(replace(config, size_bytes=1024 * KIB, budget_bytes=None))
     copies = [template(file("a"), target=f"t{number}") for number in range(4)]

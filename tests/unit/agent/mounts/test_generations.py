@@ -331,7 +331,9 @@ def test_restarted_agent_deletes_files_left_by_an_interrupted_first_publish(
 
 
 class Killed(BaseException):
-    """Raised by patched system calls to simulate an agent that is killed while it publishes."""
+    """Raised by patched system calls to simulate an agent that is killed in the middle of updating
+    a service's secret files.
+    """
 
 
 UPDATES = {
@@ -416,7 +418,10 @@ def test_failed_rename_leaves_no_temporary_hard_link_to_a_secret_file(
 def test_world_readable_file_in_world_readable_directory_is_published_as_a_hard_link(
     generations, tmp_path
 ):
-    """Volumes of the Docker volume plugin have world-readable files and directories."""
+    """The agent exposes a secret file through a symlink if a hard link would let more users read
+    it. If everyone may read the file anyway, as in volumes of the Docker volume plugin, that
+    fallback is not needed.
+    """
     tmp_path.chmod(0o755)
     generations.publish([build_file("db", mode=0o444)], b"", GID, 0o755)
     assert not (tmp_path / "db").is_symlink()

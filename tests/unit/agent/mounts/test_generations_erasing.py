@@ -52,7 +52,9 @@ def drop_at_once(mount: ServiceMount) -> None:
 
 
 def bind_file(mount: ServiceMount, target: str) -> Path:
-    """Bind-mount a single secret file, as Docker does for `subpath`, and return the mount point."""
+    """Bind-mount the secret file named `target` at a new path, and return that path. Docker does
+    the same when a container mounts one file of a volume with the `subpath` option.
+    """
     place = mount.path.parent / f"{target}.key"
     place.touch()
     subprocess.run(["mount", "--bind", mount.path / target, place], check=True)
@@ -79,8 +81,8 @@ def test_unchanged_bind_mounted_file_keeps_its_content_when_old_files_are_erased
 
 @pytest.mark.control("T-114", without="agent/mounts/erasing.py::_lock_out_readers")
 def test_open_during_erasure_blocks_and_then_reads_empty_file(mount, monkeypatch):
-    """Erasure overwrites a file and then truncates it. A program that opens the file between these
-    steps must not read the filler bytes.
+    """The agent erases a secret file by overwriting it with random bytes and then truncating it. A
+    program that opens the file between these steps must not read the random bytes as its secret.
     """
     assert read_while_overwritten(mount, bind_file(mount, "db"), monkeypatch) == b""
     publish(mount, other=VALUE)

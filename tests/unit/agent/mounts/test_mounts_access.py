@@ -38,7 +38,9 @@ def build_files(value=b"1"):
 
 
 def list_openable(account, directory):
-    """Return the files that an account can open, for reading or for writing."""
+    """Return the names of the test files in `directory` that the user with the uid `account` can
+    open for reading or for writing.
+    """
     script = 'for name; do if (: <"$0/$name") || (: >>"$0/$name"); then echo "$name"; fi; done'
     argv = ["sh", "-c", script, directory, *MODES]
     done = subprocess.run(
@@ -52,7 +54,9 @@ def list_hard_links(path):
 
 
 def admit_by_acl(path):
-    """Add an ACL that lets an unrelated user enter `path` (format: linux/posix_acl_xattr.h)."""
+    """Set a POSIX ACL that lets the test user `OUTSIDER` enter the directory `path`. The ACL's
+    binary format is defined in linux/posix_acl_xattr.h.
+    """
     entries = ((0x01, 7, -1), (0x02, 1, OUTSIDER), (0x04, 5, -1), (0x10, 5, -1), (0x20, 0, -1))
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
     os.setxattr(path, "system.posix_acl_access", acl)
@@ -173,8 +177,10 @@ def test_old_and_new_owner_of_a_file_can_each_read_only_their_own_version(
 def test_restarted_agent_restricts_a_world_accessible_mount_once_acls_are_available(
     path, monkeypatch
 ):
-    """Without ACL support, the agent lets every user enter a mount so that a file's custom owner
-    can reach that file. Agents up to version 0.6.0 did so even with ACL support.
+    """A secret file may belong to a user other than its service's. Without ACL support, the agent
+    can give that user access only by letting everyone enter the mount; releases up to 0.6.0 did so
+    even with ACL support. A restarted agent that can use ACLs must lock the unrelated users out
+    again.
     """
     with monkeypatch.context() as patched, capture_logs() as logs:
         patched.setattr(os, "setxattr", refuse_acls)
@@ -195,8 +201,9 @@ def test_restarted_agent_restricts_a_world_accessible_mount_once_acls_are_availa
 
 @pytest.mark.control("T-209", without="agent/mounts/access.py::admit_owners")
 def test_giving_a_file_a_custom_owner_does_not_let_other_users_enter_the_mount(path, monkeypatch):
-    """A file's custom owner gets access through an ACL, because a directory mode that let this user
-    in would let every user in.
+    """A secret file may belong to a user other than its service's, who must then be able to enter
+    the mount. The agent adds an ACL entry for that one user, because loosening the directory's mode
+    would let every user in.
     """
     mount = create_kernel_mount(path)
     mount.publish([*build_files(), build_guest_file(GUEST)])
@@ -216,8 +223,9 @@ def test_file_owner_loses_access_to_mount_when_its_file_is_erased(path):
 
 
 def test_failed_acl_write_does_not_open_a_mount_to_other_users(path, monkeypatch):
-    """An update that changes no file's owner writes no ACL, so it succeeds even while ACL writes
-    fail.
+    """If an I/O error prevents writing the ACL for a secret file's new owner, the update must fail
+    instead of opening the directory to everyone. Updates that change no owner need no new ACL, and
+    still succeed.
     """
 
     def fail(*_):
@@ -240,7 +248,10 @@ def test_world_readable_volume_keeps_its_mode(tmp_path):
 
 
 def read_at_every_step(account, file, monkeypatch):
-    """Read `file` as `account` after each rename or ACL change, and collect results in a list."""
+    """Patch `os.rename` and `os.setxattr` so that the user with the uid `account` tries to read
+    `file` after every call. Return the list that collects the contents read; a failed read adds
+    empty bytes.
+    """
     seen = []
 
     def call_and_read(call, *arguments, **directories):
@@ -277,7 +288,10 @@ def test_user_can_read_only_file_versions_that_it_owns_throughout_an_update(
 
 @pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
 def test_new_owner_can_read_file_as_soon_as_data_symlink_changes(path, monkeypatch, owner):
-    """A program that watches `..data` reads its file as soon as that link changes."""
+    """The agent publishes new secret files by switching the `..data` symlink, and a watching
+    program reads them at once. If a file's new owner were given access only after the switch, that
+    read would fail.
+    """
     mount = create_kernel_mount(path)
     mount.publish([File("public", SecretBytes(b"old"), mode=0o444)])
     of_root = read_at_every_step(0, path / "..data/public", monkeypatch)

@@ -128,7 +128,9 @@ def test_symlink_is_refused_as_a_secrets_volume_even_if_its_target_is_valid(root
 @pytest.mark.threat("T-25")
 @pytest.mark.parametrize("entry", ["index.html", "db", "..data", "..1"])
 def test_volume_with_files_that_the_agent_did_not_write_is_refused(root: Path, entry: str) -> None:
-    """Docker copies an image's files into an empty volume; they must not pass for secrets."""
+    """Docker may copy files from a container's image into an empty volume. If the agent accepted
+    that volume, a program could mistake those files for its secrets.
+    """
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / entry).write_text("planted")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -197,7 +199,10 @@ mount.drop_superseded()
 
 
 def test_agent_without_linux_capabilities_can_write_secrets_to_a_volume(root: Path) -> None:
-    """The agent is not in the volume's group; the directory's setgid bit gives files that group."""
+    """Secret files must belong to the service's group, but an unprivileged agent outside that group
+    cannot chown them. It relies on the setgid bit of the volume's directory, which gives new files
+    that group.
+    """
     options = f"{MEMORY_ONLY},mode=2750,uid=10000,gid={GID}"
     path = mount_filesystem(root / "red", "tmpfs", options)
     subprocess.run([sys.executable, "-c", UNPRIVILEGED_AGENT, str(path)], check=True)

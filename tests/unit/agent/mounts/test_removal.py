@@ -27,7 +27,9 @@ FAILING = {"c21": b'{{ secret "missing" }}'}
 
 @pytest.fixture
 def node(tmp_path):
-    """A node whose service has secrets `pw` (just rotated) and `api`, and a template of `pw`."""
+    """Yield a test node with one service that has three files: the secret `pw`, which was just
+    rotated, the secret `api`, and a rendered template that contains the value of `pw`.
+    """
     with unmount_afterwards(tmp_path / "run"):
         node = Node(tmp_path / "run")
         values = {"s11": b"hunter1", "s21": b"api key", "c11": b'url={{ secret "db" }}'}

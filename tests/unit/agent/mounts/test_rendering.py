@@ -89,7 +89,9 @@ def test_certificate_renewal_keeps_rendered_file(node: Node) -> None:
 
 
 def test_config_is_inserted_into_template_without_expansion(node: Node) -> None:
-    """References inside an inserted config stay literal text, even if the config is a template."""
+    """A template can include a config with `{{ config "NAME" }}`. Any placeholders in the included
+    text are copied literally, even if that config is itself a template.
+    """
 
     def files(version: int) -> tuple[FileSpec, ...]:
         secret = db(version)
@@ -131,7 +133,9 @@ def test_template_with_unknown_function_is_refused(node: Node) -> None:
 
 @pytest.mark.threat("T-81")
 def test_template_can_insert_only_secrets_of_its_own_service(node: Node) -> None:
-    """Another service's secret is refused even if both the template and the assignment name it."""
+    """A node holds the secrets of several services. The agent must not render one service's secret
+    into another service's template, even if the manager's message tells it to.
+    """
     blue = replace(red(FileSpec("b", "s3", "b", 1, None, None, 0o440, False)), service_id="id-blue",
                    name="blue", uid=61_002, gid=61_002)  # fmt: skip
     sent = [(VersionKey("s3", 1), SecretBytes(b"blue's"))]

@@ -21,7 +21,9 @@ BLUE = Launch(Path(), Path(), 61_002, 61_002, ())
 
 @contextmanager
 def replace_streams(descriptors):
-    """Replace this process's standard streams; those that are not named become /dev/null."""
+    """Redirect this process's stdin, stdout and stderr during a `with` block. `descriptors` maps 0,
+    1 or 2 to a replacement file descriptor; streams without an entry go to /dev/null.
+    """
     with ExitStack() as stack, linux.opened(os.devnull, os.O_RDWR) as null:
         for number in range(3):
             stack.callback(os.dup2, stack.enter_context(linux.closing(os.dup(number))), number)

@@ -104,7 +104,10 @@ async def test_connections_share_tls_context_until_certificate_or_bundle_changes
 async def try_addresses(
     manager: TlsPeer, data: Path, *addresses: str
 ) -> tuple[list[str], list[str]]:
-    """Try each address three times, and return the messages for the operator and the log levels."""
+    """Make an agent try three times to connect to each manager address, and assert that every
+    attempt fails. Return the messages that the agent showed to the operator, and the level of each
+    line that it logged.
+    """
     messages: list[str] = []
     directory = DataDirectory(data)
     directory.prepare()

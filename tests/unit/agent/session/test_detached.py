@@ -69,8 +69,9 @@ def test_replacing_or_renaming_a_secret_removes_its_file_but_rotating_it_does_no
     ],
 )
 def test_changed_lease_duration_applies_to_a_file_that_is_already_mounted(before_s, newer, after_s):
-    """If a different secret is about to replace a mounted file, that file gets the shorter of the
-    old and new lease durations.
+    """A lease is how long a node keeps a secret file without reaching a manager. A changed duration
+    normally applies as given. If the same update also assigns a different secret to the file, the
+    old content gets the shorter of the old and new durations.
     """
 
     def mounted(lease_s):

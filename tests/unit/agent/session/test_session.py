@@ -359,8 +359,9 @@ def test_agent_keeps_its_old_connection_while_retrying_with_a_renewed_certificat
 def test_service_certificate_response_is_accepted_only_after_the_welcome_message(
     message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
 ) -> None:
-    """A manager's refusal to sign a certificate leaves the session open. Any certificate response
-    before the manager's `Welcome` message closes the session.
+    """A manager opens each session with a `Welcome` message. After that, the agent accepts both a
+    signed service certificate and a refusal to sign one. If either arrives before `Welcome`, the
+    agent disconnects and reconnects.
     """
     session = open_session(new_session())
     assert session.on_message(1, message, 0.0) == [effects.TakeServiceCertificate(message)]

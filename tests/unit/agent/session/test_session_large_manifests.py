@@ -145,8 +145,9 @@ def test_agent_requests_the_secrets_of_a_failed_service_again_when_space_is_free
 
 
 def test_secrets_over_the_memory_limit_are_dropped_and_refetched_in_batches() -> None:
-    """Managers of earlier releases send all missing secret values at every resync, which may be
-    more than the node has memory for.
+    """Managers of earlier releases send all the secret values that a node lacks at once, which may
+    exceed the agent's memory limit. The agent must write those that fit, discard the rest, and then
+    ask for the rest again.
     """
     session = Session(with_facts(FACTS, staged_bytes=2_500), None, (), None, lambda: 0.5)
     session.on_connected(1, 0.0)

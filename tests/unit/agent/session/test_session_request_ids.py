@@ -15,7 +15,9 @@ BROKEN = wire.ServiceResult(RED, (), "broken")
 
 
 def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
-    """Return the request ids of each `Apply` effect in the list."""
+    """Return one tuple for each `Apply` instruction (an update of services' files) in `todo`. The
+    tuple holds the ids of the API requests that caused that update.
+    """
     return [effect.request_ids for effect in todo if isinstance(effect, effects.Apply)]
 
 
@@ -32,7 +34,8 @@ def test_request_id_is_logged_once_if_its_change_is_applied_successfully() -> No
 
 
 def test_request_id_is_logged_at_each_attempt_until_its_change_is_applied() -> None:
-    """While the agent retries a failed change, it also logs the ids of later API requests, newest
+    """The agent logs each file update with the id of the API request that caused it. If the update
+    fails, each retry must carry that id again, along with the ids of any later requests, newest
     first.
     """
     session = open_session(new_session())
@@ -87,8 +90,8 @@ def test_evicting_a_node_clears_its_pending_request_ids() -> None:
     ids=["none", "short", "long", "huge", "upper", "digits", "line", "other"],
 )
 def test_malformed_request_id_is_not_logged(hostile: str) -> None:
-    """One malformed request id does not stop the agent from applying a manager's snapshot, or from
-    logging the valid ids in it.
+    """A manager's update lists the ids of the API requests that caused it, for the agent's log. The
+    agent leaves out a malformed id, but still applies the update and logs the valid ids.
     """
     session = open_session(new_session())
     snapshot = wire.Snapshot(revision(1), (), (hostile, FIRST, hostile))

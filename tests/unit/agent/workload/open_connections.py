@@ -61,7 +61,9 @@ class Client:
 
 
 class Sockets:
-    """Serves the sockets of the services red and blue, and records the order of requests."""
+    """Runs the agent's server for the Unix sockets on which two test services, `red` and `blue`,
+    read their secrets. It records the order in which requests are handled.
+    """
 
     def __init__(self, directory, keep_alive):
         self.keep_alive = keep_alive

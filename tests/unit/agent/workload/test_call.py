@@ -70,7 +70,9 @@ def test_malformed_response_header_is_refused(line: bytes) -> None:
 
 
 def call_fake_server(path: Path, respond: Callable[[socket.socket], None]) -> bytes:
-    """Request `db` from a one-shot server that replies with `respond`, and return the value."""
+    """Start a fake agent on the Unix socket `path`, request the secret `db` from it with the real
+    client, and return the value received. The function `respond` writes the fake agent's reply.
+    """
     with socket.socket(socket.AF_UNIX) as listening:
         listening.settimeout(30)
         listening.bind(str(path))

@@ -27,7 +27,9 @@ FILES = (
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[LocalApi]:
-    """The local API of a node whose service `red` has a secret and a config with the same name."""
+    """Yield the agent's `LocalApi`, through which services read their secrets. Its only service,
+    `red`, has a secret and a config that share one name.
+    """
     with unmount_afterwards(tmp_path / "run"):
         config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
         table = MountTable(config)
@@ -65,7 +67,9 @@ def test_unknown_secret_or_service_gives_permission_denied(api: LocalApi) -> Non
 
 
 def test_service_description_includes_service_id(api: LocalApi) -> None:
-    """Callers need the id, because an earlier service may have had the same name."""
+    """A service's name can be reused after its removal. Without the id, a caller could not tell the
+    new service from the removed one.
+    """
     found = api.describe("red", "/w")
     assert found is not None
     assert found.service == "red"

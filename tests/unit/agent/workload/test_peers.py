@@ -37,8 +37,9 @@ def test_peer_uid_is_still_verified_on_a_kernel_without_pidfd_support(connection
 
 
 def test_peer_that_the_kernel_reports_as_reaped_is_refused(connection, monkeypatch) -> None:
-    """Some kernels return an error when asked for the pidfd of a reaped process. Newer ones do not,
-    so the test simulates that error.
+    """A client process may exit and be reaped before the agent checks its identity. Some kernels
+    then fail the agent's request for the client's pidfd. Newer kernels do not, so the test
+    simulates that failure.
     """
 
     def fail(_connection: socket.socket) -> int:

@@ -42,7 +42,9 @@ async def call_socket(path: Path, operation: str, name: str | None = None) -> by
 
 
 async def send(path: Path, raw: bytes) -> dict[str, object]:
-    """Send raw bytes and return the header that comes back."""
+    """Send the bytes `raw` to the agent's Unix socket at `path`, and return the first line of the
+    response, parsed as JSON.
+    """
     reader, writer = await asyncio.open_unix_connection(str(path))
     try:
         writer.write(raw)
@@ -126,7 +128,9 @@ asyncio.run(main())
 
 @pytest.mark.needs_root
 async def test_agent_without_linux_capabilities_can_serve_a_socket_in_a_volume() -> None:
-    """The socket inherits the group of its setgid directory, so only that group can connect."""
+    """An unprivileged agent cannot chown a socket to a service's group. The socket inherits that
+    group from its setgid directory instead, so the service can connect and unrelated users cannot.
+    """
     with reachable_directory() as parent:
         directory = parent / "red"
         directory.mkdir()
@@ -148,7 +152,9 @@ async def test_agent_without_linux_capabilities_can_serve_a_socket_in_a_volume()
 
 
 def get_as(uid: int, gid: int, path: Path) -> str:
-    """Request the secret `db` from a socket as the given user, and return the outcome."""
+    """Request the secret `db` from the Unix socket `path`, in a process with the given uid and gid.
+    Return that process's output: the raw response, or an error's traceback.
+    """
     identity = ["setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups"]
     script = (
         "import socket, sys\n"
@@ -203,8 +209,12 @@ async def test_second_agent_cannot_use_the_socket_directory_of_a_running_agent(
     await other.close_all()
 
 
-async def test_control_socket_describes_services_to_the_root_user(tmp_path: Path) -> None:
-    """The socket has mode 0600, returns the agent's status, and reports an unknown service."""
+async def test_control_socket_is_private_and_reports_agent_status_and_unknown_services(
+    tmp_path: Path,
+):
+    """The agent's control socket has mode 0600, so only its owner can connect. A query about a
+    service that is not on this node gets the error `service_not_found`, and is not logged.
+    """
     control = ControlServer(tmp_path / "run", lambda _: None, lambda: {"services": 0})
     await control.start()
     try:
@@ -225,7 +235,9 @@ CONNECT_AND_WAIT = (
 
 
 def test_running_peer_is_attested_and_exited_peer_is_refused() -> None:
-    """Once the peer has exited, its pid could belong to any other process."""
+    """The agent verifies which process is at the other end of a socket connection. It must refuse a
+    client that has exited, because another process could have reused its pid.
+    """
     name = f"strongroom-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(f"\0{name}")
@@ -261,7 +273,9 @@ def test_client_gets_too_many_requests_error_if_the_agent_is_out_of_file_descrip
 
 
 def test_a_uid_that_is_not_allowed_is_refused() -> None:
-    """Access depends on the peer's uid as the kernel reports it, not on the socket's path."""
+    """The agent asks the kernel for the uid of each connected client, and compares it with the
+    allowed uids. Being able to connect to a service's socket is not enough to get its secrets.
+    """
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     with ours, theirs:
         with attested(ours, frozenset({UID})) as peer:

@@ -172,7 +172,9 @@ async def test_silent_connections_use_bounded_descriptors_and_block_no_other_ser
 @pytest.mark.threat("T-174")
 @pytest.mark.parametrize("sent", [b"", b"G", POOLED + b"GET /", POOLED * 1_000], ids=range(4))
 async def test_slow_client_times_out_so_waiting_client_is_served(sockets, monkeypatch, sent):
-    """The slow client sends nothing, sends part of a request, or never reads its responses."""
+    """A stalled client must not occupy the server's last free connection for ever. The test covers
+    clients that send nothing, send only part of a request, or never read their responses.
+    """
     monkeypatch.setattr(connection, "REQUEST_TIMEOUT_S", 0.1)
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     sockets.connect().send(sent)

@@ -32,10 +32,11 @@ async def start_sockets(config: AgentConfig, **services: ServiceAssignment) -> S
 
 
 async def test_restarted_agent_reuses_socket_directory(config: AgentConfig) -> None:
-    """Running programs have their service's socket directory mounted, so a restarted agent must
-    create its new socket there.
+    """Running programs have their service's socket directory bind-mounted. If a restarted agent
+    recreated that directory, they would never see its new socket.
 
-    This also applies to directories created by older agents, which recorded no service id.
+    The agent must also reuse directories from older releases, which did not record the id of the
+    service that owns them.
     """
     first = await start_sockets(config, red=WEB)
     directory = config.run_dir / "workload" / "web"
@@ -66,8 +67,9 @@ async def test_new_service_with_same_name_gets_new_socket_directory_after_restar
 async def test_undeletable_socket_directory_is_not_reused_by_new_service(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A mount inside an old service's socket directory can block its removal. The new service then
-    gets no socket, which is safer than sharing one with the old service.
+    """The agent may fail to delete a removed service's socket directory, for example if something
+    is mounted in it. A new service with the same name then gets no socket, because the removed
+    service's programs could reach a socket in that directory.
     """
     sockets = await start_sockets(config, red=WEB)
 

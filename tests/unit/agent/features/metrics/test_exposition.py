@@ -35,7 +35,9 @@ GET = b"GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n"
 
 
 def parse_samples(text: bytes) -> dict[str, float]:
-    """Parse Prometheus text into values by name. A bucket's name ends with its upper bound."""
+    """Parse the Prometheus text format into a dict from metric name to value. For a histogram
+    bucket, the key is the metric name followed by the bucket's upper bound.
+    """
     return {
         sample.name + sample.labels.get("le", ""): sample.value
         for family in text_string_to_metric_families(text.decode())
@@ -165,7 +167,9 @@ async def test_metrics_listener_closes_silent_connections(monkeypatch: pytest.Mo
 async def test_scrape_succeeds_when_idle_clients_hold_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The listener drops the oldest connections, and logs their number in a single line."""
+    """Idle clients must not lock Prometheus out. At its connection limit, the metrics server closes
+    the oldest connections to make room, and logs one line that says how many it closed.
+    """
     monkeypatch.setattr(metrics_listener, "REQUEST_TIMEOUT_S", 60.0)
     over = 4
     with capture_logs() as logged:
@@ -205,7 +209,9 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 async def scrape_metrics(config: AgentConfig) -> dict[str, float]:
-    """Wait until the agent's metrics listener is up, and return its samples."""
+    """Wait until the agent's metrics endpoint accepts connections, and return its metric values by
+    name.
+    """
     assert config.metrics_listen is not None
     port = int(config.metrics_listen.rpartition(":")[2])
     async with asyncio.timeout(30):
@@ -233,7 +239,9 @@ async def wait_for_metric(config: AgentConfig, name: str, least: float) -> dict[
 @pytest.mark.needs_root
 @pytest.mark.threat("T-45")
 async def test_metrics_of_running_agent_track_files_leases_and_sessions(config: AgentConfig):
-    """If the manager stops renewing a file's lease, the metrics count that file as expired."""
+    """The test delivers two secret files to an agent, lets the lease of one file expire, and then
+    cuts the connection to the manager. After each step, the agent's metrics must show the change.
+    """
     files = (CANARY, 1), ("b", 1)
     assigned = build_service_assignment(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
     clock = ManualClock(Clock().now())

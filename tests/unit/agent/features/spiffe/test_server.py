@@ -36,7 +36,9 @@ TIMEOUT_S = 30.0
 
 
 class Mount:
-    """A directory of certificate files, which the agent's own code writes and replaces."""
+    """A stand-in for a service's secrets mount: a plain directory that holds the service's
+    certificate files. The files are written and renewed by the same code that the agent uses.
+    """
 
     def __init__(self, directory: Path, cluster: ClusterAuthority) -> None:
         directory.mkdir(exist_ok=True)
@@ -72,7 +74,9 @@ class Mount:
         return leaf.serial_number
 
     def swap_without_renewal(self) -> None:
-        """Publish the same certificate files again, as the rotation of another secret does."""
+        """Update the directory without changing the certificate in it. The agent does this when one
+        of the service's other secrets is rotated.
+        """
         self._generations.publish([], b"", os.getegid(), 0o750, carried=self._generations.held())
 
     def clear(self) -> None:
@@ -91,7 +95,9 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
 
 @asynccontextmanager
 async def run_server(mount: Mount, path: Path) -> AsyncIterator[None]:
-    """Run the Workload API server during the block, which starts once the socket is bound."""
+    """Run the SPIFFE Workload API server on the Unix socket `path` for the duration of an `async
+    with` block. Wait until the socket is bound before entering the block.
+    """
     stop, bound = asyncio.Event(), asyncio.Event()
     running = asyncio.create_task(serve(mount.path, path, stop, bound.set))
     try:
@@ -112,7 +118,9 @@ async def socket_path(tmp_path: Path, mount: Mount) -> AsyncIterator[Path]:
 def build_raw_call(
     channel: grpc.aio.Channel, method: str = "FetchX509SVID"
 ) -> grpc.aio.UnaryStreamMultiCallable[bytes, pb.X509SVIDResponse]:
-    """Return a raw gRPC call that lacks the security header which SPIFFE clients add."""
+    """Return a callable that invokes `method` of the SPIFFE Workload API through plain gRPC. Unlike
+    a SPIFFE client library, it does not add the API's mandatory security header.
+    """
     return channel.unary_stream(
         f"/{SERVICE}/{method}", response_deserializer=pb.X509SVIDResponse.FromString
     )
@@ -144,7 +152,10 @@ async def test_client_fetches_the_svid_with_its_key_and_bundle(mount: Mount, soc
 
 
 async def test_x509_source_gets_one_update_per_certificate_renewal(mount: Mount, socket_path: Path):
-    """Publishing the files again with the same certificate must send no update."""
+    """`X509Source` is the SPIFFE client library's subscription to a service's certificate. It must
+    be notified of each new certificate, but not when the agent updates the service's files and the
+    certificate stays the same.
+    """
     first = mount.renew()
     seen: list[int] = []
     news = threading.Semaphore(0)

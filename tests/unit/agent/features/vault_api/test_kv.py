@@ -90,7 +90,9 @@ def test_unsupported_or_malformed_paths_are_refused(target):
 
 
 def test_health_seal_status_init_and_leader_endpoints_respond():
-    """`bao status` and hvac's `read_health_status` and `is_initialized` call these endpoints."""
+    """Vault clients expect these endpoints to exist: OpenBao's `bao status` command calls them, as
+    do `read_health_status` and `is_initialized` in the Python client hvac.
+    """
     responses = [
         send_request(f"/v1/sys/{name}") for name in ("health", "seal-status", "init", "leader")
     ]

@@ -21,7 +21,10 @@ TIME_NAMESPACE_BIT = 7
 
 
 class Filter:
-    """Interprets one architecture's seccomp BPF program, following seccomp(2) and filter.rst."""
+    """A small BPF interpreter that runs the agent's seccomp filter for a given CPU architecture, so
+    that tests can see which system calls it allows. It follows seccomp(2) and the kernel's BPF
+    documentation (filter.rst).
+    """
 
     def __init__(self, library, machine):
         self.library = library
