@@ -41,6 +41,8 @@ def recording(tmp_path, monkeypatch):
         ("[2]", "[1]", r"\n-\[1]\n\+\[2]"),
         ("[2]\n", "", r"\n\+\[2]"),
         ("# A claim.\n", "", "must begin with a claim"),
+        ("$ printf", "$ echo", "line 2: unknown command `echo`"),
+        ("$ printf", "$ printf $M1_API", "line 2: .M1_API is not set"),
         ("$ ", "# ", "has no strongroom command"),
     ],
 )

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.transcripts.shell import open_shell
+from tests.harness.transcripts.shell import TranscriptError, open_shell
 
 
 def check_transcript(path: Path) -> None:
@@ -49,11 +49,14 @@ def format_result(code: int, stdout: str, stderr: str) -> list[str]:
 
 def _replay(recorded: list[str]) -> Iterator[str]:
     with open_shell() as shell:
-        for line in recorded:
+        for number, line in enumerate(recorded, 1):
             if not line or line.startswith(("#", "$")):
                 yield line
             if line.startswith("$"):
-                done = shell.run(line[1:].strip())
+                try:
+                    done = shell.run(line[1:].strip())
+                except TranscriptError as error:
+                    raise pytest.fail.Exception(f"line {number}: {error}", pytrace=False) from None
                 yield from format_result(done.code, *map(shell.mask, (done.stdout, done.stderr)))
 
 

@@ -4,7 +4,7 @@ It knows quotes, `$NAME`, `NAME=$(command)`, `|`, `< file`, `> file` and `2>&1`;
 spaces around them. A pipeline has the exit code of its last failed command. The commands are
 `strongroom` and the methods `do_*` of `Shell`.
 
-The predefined variables are `$HOME`, `$ROOT` (the members' directories), `$UNLOCK_KEY`, and for
+`$HOME` and `$ROOT` (the members' directories) are always set. `cluster` adds `$UNLOCK_KEY`, and for
 each manager `$M1_SOCKET`, `$M1_API`, `$M1_JOIN` and `$M1_PEER`. Each `strongroom` command starts
 at the next whole second of simulated time.
 """
@@ -34,6 +34,10 @@ from tests.harness.transcripts.fixed_host import ENVIRONMENT, START_S, fix_host
 from tests.harness.transcripts.masks import Masks
 
 _WORD_PART = r"""'[^']*'|"[^"]*"|[^\s'"]+"""
+
+
+class TranscriptError(Exception):
+    """A line of a transcript uses an unknown command or variable."""
 
 
 class Shell:
@@ -83,13 +87,22 @@ class Shell:
             time.sleep(math.floor(now_s + 1.001) - now_s)
             return self._user.run(*arguments, stdin=stdin.encode())
         self._stdin = stdin
+        if not hasattr(self, f"do_{program}"):
+            known = ", ".join(name[3:] for name in dir(self) if name.startswith("do_"))
+            raise TranscriptError(f"unknown command `{program}`; use strongroom, {known}")
         return CommandResult(0, getattr(self, f"do_{program}")(*arguments) or "", "")
+
+    def _get_variable(self, name: str) -> str:
+        if name not in self._variables:
+            advice = "" if self._cluster.managers else "; `$ cluster` sets more"
+            raise TranscriptError(f"${name} is not set, only {', '.join(self._variables)}{advice}")
+        return self._variables[name]
 
     def _expand(self, word: str) -> str:
         return "".join(
             part[1:-1]
             if part.startswith("'")
-            else re.sub(r"\$(\w+)", lambda found: self._variables[found[1]], part.strip('"'))
+            else re.sub(r"\$(\w+)", lambda found: self._get_variable(found[1]), part.strip('"'))
             for part in re.findall(_WORD_PART, word)
         )
 
