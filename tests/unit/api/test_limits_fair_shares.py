@@ -118,7 +118,7 @@ def test_flood_by_nodes_and_an_operator_does_not_block_another_operator(
 
 
 @pytest.mark.control("T-72", without="cluster/control/fair_slots.py::FairSlots")
-def test_request_flood_from_a_node_blocks_operators_if_per_caller_limits_are_disabled(
+def test_connection_flood_from_nodes_blocks_operators_if_per_caller_limits_are_disabled(
     listener: LimitedListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This control test shows why the API needs a connection limit for each caller. With only a

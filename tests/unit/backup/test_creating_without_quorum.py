@@ -81,7 +81,7 @@ async def test_operator_cannot_create_a_backup_without_quorum(
     with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
         await lab.create()
     monkeypatch.setattr(creating, "require_local_caller", lambda *_arguments: None)
-    verify_backup(await lab.create(), lab.founded.unlock_key)
+    assert verify_backup(await lab.create(), lab.founded.unlock_key).records["cluster"] == 1
 
 
 async def test_backup_scheduler_without_quorum_writes_one_backup_and_deletes_none(lab: BackupLab):
