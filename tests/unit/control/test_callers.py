@@ -134,7 +134,7 @@ def test_certificate_is_refused_unless_it_has_the_clusters_trust_domain() -> Non
             principal_of(build_caller(Kind.NODE), view)
 
 
-def test_suspended_operator_is_told_why_only_if_their_certificate_serial_matches() -> None:
+def test_operator_needs_a_matching_certificate_to_learn_that_their_account_awaits_approval():
     view = build_store_view(
         build_cluster_record(), build_operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED)
     )
@@ -161,14 +161,14 @@ def test_team_grants_apply_only_to_the_deployer_and_member_roles(role: OperatorR
     assert principal.name == str(principal.identity) == f"spiffe://{TRUST_DOMAIN}/operator/x1"
 
 
-def test_operator_rights_returns_a_principal_with_a_role_but_no_identity() -> None:
+def test_looking_up_the_rights_of_an_operator_gives_their_role_without_their_identity() -> None:
     principal = operator_rights(build_store_view(), build_operator(OperatorRole.ADMIN))
     assert principal.role == Role.ADMIN
     assert principal.identity is None
     assert principal.name == ""
 
 
-def test_member_gets_the_highest_team_grant_that_their_membership_level_allows() -> None:
+def test_access_through_a_team_is_capped_at_the_membership_level() -> None:
     operator = msgspec.structs.replace(build_operator(OperatorRole.MEMBER), groups=("staff",))
     teams = [
         build_team(

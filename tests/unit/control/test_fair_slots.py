@@ -24,7 +24,7 @@ def test_each_caller_gets_at_most_half_of_the_free_slots() -> None:
     assert [take_all_slots(slots, caller) for caller in ("a", "b", "c")] == [256, 128, 64]
 
 
-def test_reserved_slots_are_shared_among_preferred_callers_only() -> None:
+def test_slots_set_aside_for_priority_callers_stay_free_during_a_flood_of_requests() -> None:
     slots = FairSlots(512, reserved=128)
     assert sum(take_all_slots(slots, f"n{number}") for number in range(1_000)) == 384
     assert [take_all_slots(slots, caller, preferred=True) for caller in ("eve", "ada")] == [64, 32]

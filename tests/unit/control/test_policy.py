@@ -295,7 +295,7 @@ def test_caller_without_an_identity_owns_nothing() -> None:
 
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.MEMBER])
 @pytest.mark.parametrize("level", Level, ids=lambda level: level.name)
-def test_each_level_of_a_grant_allows_exactly_its_actions(role: Role, level: Level) -> None:
+def test_each_access_level_allows_exactly_the_actions_specified_for_it(role: Role, level: Level):
     expected = FILTERED.split()
     expected += WITH_VIEW.split() if level >= Level.VIEW else []
     expected += WITH_CONTROL.split() if level is Level.CONTROL else []
@@ -349,7 +349,8 @@ def get_denial_message(
     return denied.value.message
 
 
-def test_denial_names_the_object_only_if_the_caller_was_shown_it_before() -> None:
+def test_permission_error_hides_the_name_of_the_secret_by_default() -> None:
+    """A permission error names an object only if the caller has already been shown the name."""
     assert "hidden" not in get_denial_message(Role.DEPLOYER, Action.SECRET_LABEL)
     assert "hidden" in get_denial_message(Role.DEPLOYER, Action.SECRET_LABEL, is_outcome=True)
 

@@ -88,7 +88,9 @@ async def test_stopping_manager_writes_pending_refusals_to_the_audit(lab: Contro
     assert [entry.count for entry in await read_audit(lab) if not entry.allowed] == [1]
 
 
-async def test_refused_request_still_reaches_the_audit_log_after_a_cancelled_flush(lab: ControlLab):
+async def test_denied_request_is_audited_even_if_the_first_attempt_to_log_it_is_cancelled(
+    lab: ControlLab,
+):
     with pytest.raises(PermissionDenied):
         await lab.nodes.remove(lab.context(AUDITOR), "n1")
     flushing = asyncio.create_task(lab.refusals.flush(lab.store))
@@ -100,7 +102,7 @@ async def test_refused_request_still_reaches_the_audit_log_after_a_cancelled_flu
     assert [entry for entry in await read_audit(lab) if not entry.allowed]
 
 
-async def test_write_is_committed_with_its_audit_entry(lab: ControlLab) -> None:
+async def test_creating_a_secret_stores_one_audit_entry(lab: ControlLab) -> None:
     await lab.create_secret("db")
     (entry,) = await read_audit(lab)
     assert entry.action == "secret.create"

@@ -33,7 +33,7 @@ def list_token_names(lab: ControlLab):
     return [stored.record.name for stored in lab.view.join_tokens.values()]
 
 
-async def test_request_with_a_new_field_is_refused_until_a_cluster_upgrade_is_finished(
+async def test_request_that_needs_a_new_store_format_is_refused_until_the_upgrade_is_finished(
     lab: ControlLab,
 ):
     with pytest.raises(Conflict) as refusal:
@@ -60,14 +60,16 @@ async def test_join_is_refused_if_it_writes_a_record_kind_too_new_for_the_store_
         await lab.join("n1")
 
 
-async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: ControlLab):
+async def test_request_that_needs_a_store_upgrade_fails_without_affecting_concurrent_requests(
+    lab: ControlLab,
+):
     requests = (lab.create_token(), lab.create_token(name="n1"), lab.create_token())
     _, refusal, _ = await asyncio.gather(*requests, return_exceptions=True)
     assert isinstance(refusal, Conflict)
     assert list_token_names(lab) == ["", ""]
 
 
-async def test_background_write_of_a_field_too_new_for_the_store_raises_invariant_violation(
+async def test_storing_a_field_that_the_store_format_lacks_is_an_internal_error_in_background_jobs(
     lab: ControlLab,
 ):
     """Writing such a field means that a store format check is missing. Raising `Conflict` would

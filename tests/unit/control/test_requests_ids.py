@@ -47,7 +47,7 @@ def get_request_ids(lab: ControlLab) -> dict[int, str]:
     return {version.number: version.request_id for version in get_secret(lab).versions}
 
 
-async def test_secret_version_records_which_request_made_it_primary_until_it_is_retired(
+async def test_secret_version_records_the_id_of_the_request_that_made_it_current(
     lab: ControlLab,
 ):
     create, rotate, back = lab.context(), lab.context(), lab.context()
@@ -111,7 +111,7 @@ class RequestIdRecorder:
 
 
 @pytest.mark.parametrize("failing", [False, True])
-async def test_request_id_of_a_rotation_is_stored_in_the_primary_version_and_the_audit_log(
+async def test_request_id_of_a_rotation_is_stored_with_the_secret_and_in_the_audit_log(
     rotating: RotationLab, *, failing: bool
 ) -> None:
     if failing:

@@ -19,9 +19,7 @@ async def collect_done_states(*acks):
 
 
 @pytest.mark.parametrize("end", ["the last ack", "a hurry", "the time"])
-async def test_acks_are_held_until_all_nodes_have_acked_or_the_wait_is_ended_or_times_out(
-    end, monkeypatch
-):
+async def test_acks_from_a_group_of_nodes_wait_for_each_other_for_a_limited_time(end, monkeypatch):
     monkeypatch.setattr(ack_groups, "WAIT_S", 0.05 if end == "the time" else 60.0)
     groups = AckGroups()
     groups.expect(NODES)

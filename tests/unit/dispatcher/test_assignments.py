@@ -136,12 +136,14 @@ def test_current_and_previous_version_file_have_the_same_owner_and_mode(secret: 
     assert [(file.uid, file.mode) for file in assigned.files] == [(7, 0o400)] * 2
 
 
-def test_previous_version_file_is_removed_when_its_version_is_retired(secret: SecretRecord) -> None:
+def test_file_with_the_previous_password_is_removed_when_the_overlap_period_ends(
+    secret: SecretRecord,
+):
     after = rotated(secret, 1, 1.0, "test", overlap_s=10.0)
     assert assign_files(retire_due(after, 11.0, ()).record, BOTH) == {"password": 2}
 
 
-def test_previous_version_file_does_not_fall_back_to_an_older_active_version(
+def test_file_for_the_previous_password_never_holds_the_password_from_two_rotations_ago(
     secret: SecretRecord,
 ) -> None:
     after = rotated(secret, 1, 1.0, "test", overlap_s=100.0)
@@ -229,7 +231,7 @@ def test_assignment_cache_misses_if_spec_or_secret_versions_differ(
     assert known.find(record, None, ((secret, None), (secret, 2))) is None
 
 
-def test_pinned_secret_version_is_delivered_only_while_it_is_primary_or_active(
+def test_service_pinned_to_an_expired_secret_version_gets_no_file(
     secret: SecretRecord,
 ) -> None:
     after = rotated(rotated(secret, 1, 1.0, "test", overlap_s=1.0), 1, 1.5, "test", overlap_s=100.0)
@@ -256,7 +258,7 @@ def assign_with_spec(*records: Record, **spec: object) -> wire.ServiceAssignment
     return assignments_of(build_store_view(record, build_task(NODE), *records), NODE)[SERVICE]
 
 
-def test_task_awaiting_a_rollout_keeps_its_old_spec_except_for_a_withdrawn_unix_account(
+def test_service_loses_a_removed_unix_account_without_waiting_for_the_rollout(
     secret: SecretRecord,
 ) -> None:
     held = EarlierSpec(1, ServiceSpec(references=(BOTH,), uid=7, account="postgres"))
@@ -276,7 +278,9 @@ def test_task_awaiting_a_rollout_keeps_its_old_spec_except_for_a_withdrawn_unix_
     ("on_change", "sent"),
     [(None, ("", (), 10.0)), (OnChange("HUP", ("reload",), 3.0), ("HUP", ("reload",), 3.0))],
 )
-def test_assignment_includes_the_on_change_action(on_change: OnChange | None, sent: tuple) -> None:
+def test_node_is_sent_the_reload_signal_or_reload_command_of_a_service(
+    on_change: OnChange | None, sent: tuple
+):
     assignment = assign_with_spec(on_change=on_change)
     assert (
         assignment.on_change_signal,
@@ -349,7 +353,7 @@ def test_health_results_are_discarded_when_the_spec_or_secret_versions_change(
     assert with_health(status, before) == expected
 
 
-def test_agent_report_is_accepted_only_if_it_matches_the_mounted_spec_and_versions() -> None:
+def test_health_report_applies_only_to_the_settings_and_secret_versions_that_were_checked() -> None:
     mounted, other = (wire.VersionKey("s", 1),), (wire.VersionKey("s", 2),)
     assert is_about(wire.HealthReport(SERVICE, 1, mounted, True), STATUS)
     assert not is_about(wire.HealthReport(SERVICE, 2, mounted, True), STATUS)

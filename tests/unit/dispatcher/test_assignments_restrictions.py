@@ -39,7 +39,7 @@ async def assert_withheld(lab, restrict):
 
 
 @pytest.mark.control("T-140", without="cluster/control/rules/delivery/restrictions.py::accepts")
-async def test_reserving_a_node_for_other_services_stops_delivery_to_its_existing_task(
+async def test_dedicating_a_node_to_one_team_stops_secret_delivery_to_other_services_on_it(
     lab, monkeypatch
 ):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
@@ -48,7 +48,7 @@ async def test_reserving_a_node_for_other_services_stops_delivery_to_its_existin
 
 
 @pytest.mark.control("T-142", without="cluster/control/rules/delivery/restrictions.py::may_hold")
-async def test_confining_a_secret_to_other_nodes_stops_delivery_to_an_existing_task(
+async def test_running_task_stops_receiving_a_secret_that_is_no_longer_allowed_on_its_node(
     lab, monkeypatch
 ):
     node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))

@@ -46,7 +46,7 @@ def list_commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
 
 @pytest.mark.threat("T-62")
 @pytest.mark.parametrize("changes", [{"uid": 1_000}, {"gid": 27}])
-async def test_old_agent_is_not_sent_the_commands_of_a_service_with_an_out_of_range_uid_or_gid(
+async def test_old_agent_is_not_sent_health_or_reload_commands_for_a_forbidden_uid_or_gid(
     lab: DispatchLab, changes: dict[str, int]
 ) -> None:
     async with lab.connect_agent(await place_service(lab, **changes)) as agent:
@@ -65,7 +65,7 @@ async def test_health_status_says_when_a_check_was_skipped_because_of_the_servic
         assert get_task_status(lab).health_detail.startswith("not asked: its uid or gid is outside")
 
 
-async def test_old_agent_is_sent_the_commands_of_a_service_with_an_allowed_uid_and_gid(
+async def test_old_agent_is_sent_health_and_reload_commands_for_an_allowed_uid_and_gid(
     lab: DispatchLab,
 ):
     async with lab.connect_agent(await place_service(lab)) as agent:
@@ -74,9 +74,10 @@ async def test_old_agent_is_sent_the_commands_of_a_service_with_an_allowed_uid_a
 
 
 @pytest.mark.parametrize("changes", [{"mounts": "given"}, {"knows_ids": True}])
-async def test_service_commands_are_sent_for_any_uid_if_agent_checks_uids_or_mounts_nothing_itself(
+async def test_agent_that_checks_uids_itself_is_sent_health_and_reload_commands_for_any_uid(
     lab: DispatchLab, changes: dict[str, object]
 ) -> None:
+    """An agent that mounts no file system itself is also sent these commands for any uid."""
     node_id = await place_service(lab, uid=1_000)
     keys = NodeKeys.generate(node_id).public_keys()
     hello = msgspec.structs.replace(build_hello(envelope_keys=keys), **changes)

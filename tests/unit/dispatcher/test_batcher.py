@@ -277,7 +277,7 @@ async def test_urgent_item_does_not_overtake_an_item_with_the_same_key() -> None
     assert work.batches == [["b"], ["a"], ["X"]]
 
 
-async def test_batch_worker_skips_its_pause_if_it_has_a_backlog_or_is_asked_to_hurry():
+async def test_pause_between_batches_is_skipped_on_request_or_if_there_is_a_backlog():
     work = Work()
     batcher = Batcher(work, 2, workers=1, rest_s=3_600)
     await asyncio.wait_for(submit_all(batcher, *"abcd"), 20)

@@ -37,7 +37,7 @@ def build_large_services() -> dict[str, wire.ServiceAssignment]:
     return {assignment.service_id: assignment for assignment in services}
 
 
-def test_each_part_of_a_manifest_fits_into_a_message() -> None:
+def test_large_list_of_services_is_split_to_fit_the_message_size_limit() -> None:
     services = tuple(build_large_services().values())
     *parts, last = (
         wire.decode_from_manager(wire.encode(message))
@@ -144,7 +144,7 @@ async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
         assert delta.revision.number > delta.base.number == snapshot.revision.number
 
 
-async def test_delivery_round_contains_only_a_few_large_templates(lab: DispatchLab) -> None:
+async def test_large_templates_are_sent_to_a_node_a_few_at_a_time(lab: DispatchLab) -> None:
     """An agent renders the templates that it receives. If the manager sent many large ones at once,
     rendering them would block the agent's connection.
     """
@@ -159,7 +159,9 @@ async def test_delivery_round_contains_only_a_few_large_templates(lab: DispatchL
         assert 0 < sum(not assignment.fault for assignment in first.assignments.values()) < 10
 
 
-async def test_already_mounted_service_adds_no_bytes_to_a_delivery_round(lab: DispatchLab) -> None:
+async def test_files_that_a_node_already_has_do_not_count_toward_the_size_of_a_delivery(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
     desired, rounds = assignments_of(lab.view, node_id), Rounds(node_id, accepts_parts=True)
@@ -193,7 +195,9 @@ async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_d
         assert changed.files[0].version == 2
 
 
-async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: DispatchLab) -> None:
+async def test_manager_stops_sending_files_that_do_not_fit_into_the_tmpfs_of_an_old_agent(
+    lab: DispatchLab,
+):
     """When an agent of an older release reports that a service's files do not fit into its tmpfs,
     the manager stops sending those files until they change. Meanwhile it keeps the agent's error,
     so that `service ps` can show the cause.

@@ -71,7 +71,7 @@ async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_containers_that_cannot_start_are_reported_even_if_an_old_store_cannot_record_them(
+async def test_container_start_failures_are_reported_even_with_an_old_store_format(
     lab,
 ):
     node_id = await lab.join("n1")

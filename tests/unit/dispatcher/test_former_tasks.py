@@ -53,9 +53,7 @@ async def test_task_moves_back_to_its_recovered_node_even_in_an_old_store_format
 
 @pytest.mark.threat("T-186")
 @pytest.mark.parametrize("use", [Use.RUNNING, Use.UNKNOWN])
-async def test_node_that_falsely_reports_running_a_service_gets_neither_its_secret_nor_its_task(
-    lab, use
-):
+async def test_node_cannot_get_a_secret_by_falsely_claiming_to_run_a_service(lab, use):
     home, other = await fail_over_tasks(lab)
     await lab.rotate("db", b"two")
     async with report_use(lab, home, Use.RUNNING) as (link, _), report_use(lab, other, use):
@@ -94,7 +92,7 @@ async def test_drained_node_cannot_take_its_task_back(lab, monkeypatch, checks):
         assert get_nodes_with_tasks(lab) == {other if checks else home}
 
 
-async def test_node_that_reports_running_a_task_from_before_a_restore_does_not_get_it_back(lab):
+async def test_rescheduled_task_does_not_return_to_its_original_node_after_a_restore(lab):
     home, other = await fail_over_tasks(lab)
     stored = lab.view.cluster[CLUSTER_ID]
     restored = msgspec.structs.replace(
@@ -121,7 +119,7 @@ async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
-async def test_old_agent_keeps_the_files_of_a_rescheduled_task_until_its_service_drops_a_secret(
+async def test_old_agent_keeps_secret_files_after_a_task_moves_to_another_node(
     lab,
 ):
     home, _ = await fail_over_tasks(lab)

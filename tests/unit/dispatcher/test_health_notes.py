@@ -97,7 +97,7 @@ async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, wh
 
 
 @pytest.mark.threat("T-36")
-async def test_ack_that_reports_a_service_as_both_mounted_and_removed_is_stored(lab: DispatchLab):
+async def test_self_contradictory_ack_from_a_node_is_stored_without_raising(lab: DispatchLab):
     """The manager stores the acknowledgements of several nodes in one transaction. If a
     contradictory one made it fail, a single node could keep the others' from being stored.
     """
@@ -120,7 +120,7 @@ async def test_ack_that_reports_a_service_as_both_mounted_and_removed_is_stored(
     ],
     ids=["versions", "nothing", "spec"],
 )
-async def test_health_report_for_another_spec_or_version_is_ignored(
+async def test_health_report_is_ignored_if_it_is_about_settings_or_secret_versions_not_in_use(
     lab: DispatchLab, change: Callable[[DispatchLab, HealthReport], HealthReport]
 ) -> None:
     _, service_id, notes = await mount_service(lab, "db")
@@ -184,7 +184,7 @@ async def test_health_report_sent_in_a_session_is_stored(lab: DispatchLab) -> No
         await wait_for_status(lab, lambda found: found.healthy is False)
 
 
-async def test_error_of_an_on_change_action_is_shown_until_the_action_succeeds(lab: DispatchLab):
+async def test_error_of_a_reload_command_is_shown_until_the_command_succeeds(lab: DispatchLab):
     events = Events(lab.requests)
     async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
@@ -233,7 +233,7 @@ async def test_oversized_volume_report_is_truncated(lab: DispatchLab) -> None:
     assert len(msgspec.msgpack.encode(get_task_status(lab))) < 100_000
 
 
-async def test_change_of_mounted_versions_clears_the_on_change_error(lab: DispatchLab) -> None:
+async def test_changing_the_secret_files_of_a_service_clears_its_reload_error(lab: DispatchLab):
     """An agent runs a service's on-change action, such as sending SIGHUP, whenever the secret files
     change. An error from the previous run is then out of date, and must no longer be shown.
     """
@@ -246,7 +246,7 @@ async def test_change_of_mounted_versions_clears_the_on_change_error(lab: Dispat
     assert get_task_status(lab).on_change_error == ""
 
 
-async def test_changing_service_settings_clears_the_error_of_a_failed_on_change_action(
+async def test_changing_the_settings_of_a_service_clears_its_reload_error(
     lab: DispatchLab,
 ):
     """An update of a service may fix its failed on-change action, so the old error must no longer
@@ -278,7 +278,7 @@ async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: Dispa
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_on_change_error_is_not_stored_in_store_format_1(lab: DispatchLab) -> None:
+async def test_application_reload_error_is_not_stored_in_store_format_1(lab: DispatchLab) -> None:
     """Managers of release 0.1.0 do not know the field `on_change_error`, and would drop it."""
     _, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))

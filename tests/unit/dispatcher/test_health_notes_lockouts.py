@@ -62,9 +62,10 @@ async def test_rotation_warns_of_locking_out_a_program_with_the_secret_in_its_en
     ("volumes", "certain"),
     [((True, False), [True]), ((False,), []), ((None,), [False]), ((), [False])],
 )
-async def test_program_given_a_secret_by_a_wrapper_gets_a_lockout_warning_unless_it_restarts(
+async def test_rotation_warns_of_locking_out_an_application_that_gets_its_secret_only_at_startup(
     lab, volumes, certain
 ):
+    """No warning is needed if the application is restarted whenever its secret changes."""
     await report_programs(lab, {}, volumes)
     assert list_lockouts(lab, "db") == [("wrapper", is_certain) for is_certain in certain]
     assert list_lockouts(lab, "api") == []
@@ -85,6 +86,6 @@ async def test_other_teams_programs_that_a_rotation_would_lock_out_are_counted_b
 
 
 @pytest.mark.parametrize("stores", [FORMAT_4], indirect=True)
-async def test_old_store_format_can_only_warn_that_a_rotation_might_lock_out_a_program(lab):
+async def test_application_lockout_warning_is_marked_as_uncertain_in_an_old_store_format(lab):
     await report_programs(lab, {"npm": ()}, (True,))
     assert list_lockouts(lab, "db") == [("wrapper", False)]

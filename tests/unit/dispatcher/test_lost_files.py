@@ -33,7 +33,7 @@ from tests.unit.dispatcher.held_files import (
 from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
-async def test_admin_is_advised_to_discard_a_lost_version_of_a_secret_that_no_service_uses(lab):
+async def test_admin_is_advised_to_discard_an_unused_secret_version_that_exists_only_on_a_node(lab):
     """A node may still have a secret version that the store has lost. Rotating the secret normally
     replaces that copy, but not once the service has stopped using the secret. The advice must then
     be `backup lost --discard`.
@@ -67,7 +67,7 @@ def list_outcomes(lab: DispatchLab) -> dict[str, str]:
 
 
 @pytest.mark.threat("T-97")
-async def test_versions_lost_in_a_restore_are_not_rotated_until_their_node_is_readmitted(
+async def test_report_from_a_node_awaiting_approval_after_a_restore_cannot_cause_a_rotation(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db", "same")
@@ -97,7 +97,7 @@ async def test_versions_lost_in_a_restore_are_not_rotated_until_their_node_is_re
 
 
 @pytest.mark.control("T-97", without="cluster/dispatcher/inventory.py::receive_inventory")
-async def test_number_of_lost_files_that_a_node_can_report_is_limited(
+async def test_node_can_report_only_a_limited_number_of_files_as_missing_from_the_backup(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a restore, nodes report their files that the backup lacks. Without a limit, a hostile
@@ -119,7 +119,7 @@ async def test_number_of_lost_files_that_a_node_can_report_is_limited(
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_node_keeps_a_version_that_the_store_lost_until_it_is_rotated_or_discarded(
+async def test_node_keeps_secret_versions_that_are_missing_from_the_restored_store(
     lab: DispatchLab, is_restore: bool
 ) -> None:
     node_id = await lab.deploy_service("db", "same", "again")
@@ -206,7 +206,7 @@ async def test_task_health_is_unknown_while_its_files_are_missing_from_the_resto
         assert health() == ("unknown", "")
 
 
-async def test_old_agent_gets_no_updates_while_it_has_a_version_that_the_store_lost(
+async def test_old_agent_gets_no_updates_while_it_has_a_secret_newer_than_the_restored_backup(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -236,7 +236,7 @@ async def test_version_lost_in_a_restore_is_not_confused_with_a_new_one_of_the_s
         assert [file.version for file in service.files] == [number + 1]
 
 
-async def test_version_that_the_store_lost_pauses_scheduled_but_not_manual_rotation(
+async def test_scheduled_rotation_pauses_while_a_node_has_a_secret_newer_than_the_restored_backup(
     lab: DispatchLab,
 ):
     rotating = RotationLab(lab)
@@ -260,7 +260,7 @@ async def test_version_that_the_store_lost_pauses_scheduled_but_not_manual_rotat
     assert rotating.secret.primary.number > 3
 
 
-async def test_password_check_after_a_restore_says_not_checked_if_the_rotation_hook_is_missing(
+async def test_restored_password_is_listed_as_not_checked_if_its_rotation_hook_is_missing(
     lab: DispatchLab, tmp_path
 ):
     await RotationLab(lab).initialise()
@@ -297,7 +297,9 @@ async def test_admin_is_not_advised_to_recover_a_compromised_secret_from_a_node_
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_report_of_lost_secret_versions_shows_which_of_them_a_node_still_has(lab, is_restore):
+async def test_admin_sees_which_secret_versions_missing_from_the_store_are_still_on_a_node(
+    lab, is_restore
+):
     def check():
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert [file["version"] for file in row["held"]] == [5]
@@ -331,7 +333,7 @@ async def test_report_of_lost_secret_versions_shows_which_of_them_a_node_still_h
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_password_lost_in_a_restore_still_needs_revoking_after_a_second_restore(
+async def test_reminder_to_revoke_a_password_missing_from_the_backup_survives_another_restore(
     lab, is_restore
 ):
     rotating = RotationLab(lab)
@@ -356,7 +358,7 @@ async def test_password_lost_in_a_restore_still_needs_revoking_after_a_second_re
         assert list_outcomes(lab) == {"db": "must be revoked"}
 
 
-async def test_admin_is_advised_to_discard_a_lost_secret_version_if_its_task_moved_to_another_node(
+async def test_admin_is_advised_to_discard_an_unknown_secret_version_left_behind_by_a_moved_task(
     lab,
 ):
     home, _ = await fail_over_tasks(lab)

@@ -38,7 +38,7 @@ def list_finding_levels(lab, principal=ADMIN):
     return [finding["level"] for finding in findings(lab.view, principal, lab.presence.lost)]
 
 
-async def test_restore_without_surviving_nodes_is_unhealthy_until_passwords_are_rotated(
+async def test_cluster_restored_onto_new_nodes_is_unhealthy_until_passwords_are_rotated(
     lab, node_id
 ):
     await begin_incarnation(lab)
@@ -53,7 +53,9 @@ async def test_restore_without_surviving_nodes_is_unhealthy_until_passwords_are_
     assert list_finding_levels(lab) == []
 
 
-async def test_restored_password_causes_only_a_warning_if_a_node_survived_the_restore(lab, node_id):
+async def test_possibly_outdated_password_is_only_a_warning_if_a_node_survived_the_restore(
+    lab, node_id
+):
     """A password restored from a backup may have been changed since. A node from before the restore
     would normally still have the newer password and report it. If it reports none, the restored
     password is probably valid, but a warning remains because a reboot erases a node's files.
@@ -74,7 +76,7 @@ async def test_status_omits_the_stale_password_warning_if_a_node_reports_a_newer
 
 
 @pytest.mark.usefixtures("node_id")
-async def test_no_password_is_listed_as_possibly_revoked_if_the_store_lost_no_write(lab):
+async def test_no_password_is_listed_as_possibly_revoked_unless_the_cluster_lost_data(lab):
     assert list_old_passwords(lab) == []
     assert list_finding_levels(lab) == []
     await begin_incarnation(lab, is_restore=False, is_complete=True)

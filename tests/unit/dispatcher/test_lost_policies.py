@@ -40,7 +40,7 @@ async def report_policies(signing, *policies):
         yield agent, snapshot.services[0].signing
 
 
-async def test_signing_policy_that_the_store_lost_is_still_enforced_on_a_node_that_has_it(
+async def test_node_keeps_an_image_signing_policy_that_is_missing_from_the_restored_store(
     lab, signing
 ):
     async with report_policies(signing, wire.HeldPolicy("db", ("release",), "lost")) as (
@@ -61,7 +61,7 @@ async def test_signing_policy_that_the_store_lost_is_still_enforced_on_a_node_th
         assert list(lost_policies(ADMIN, lab.presence.lost)) == []
 
 
-async def test_removed_or_malformed_policy_reported_by_a_node_is_ignored(lab, signing):
+async def test_node_cannot_reinstate_a_removed_or_malformed_image_signing_policy(lab, signing):
     removed = wire.HeldPolicy("db", ("release",), lab.store.incarnation.unique)
     async with report_policies(
         signing, removed, wire.HeldPolicy("db", ("\x1b[2J",), "lost")

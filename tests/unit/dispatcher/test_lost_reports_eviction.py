@@ -23,7 +23,7 @@ NODE = "node-of-red"
 
 
 @pytest.mark.parametrize("state", ["unadmitted", "admitted", "removed"])
-async def test_eviction_demands_rotating_the_secrets_that_the_node_reported_after_a_restore(
+async def test_secrets_found_on_a_node_after_a_restore_need_rotating_if_the_node_is_evicted(
     lab: DispatchLab, state: str
 ) -> None:
     node_id = await lab.deploy_service("newer")
@@ -63,7 +63,7 @@ async def test_eviction_demands_rotating_the_secrets_that_the_node_reported_afte
 
 
 @pytest.mark.parametrize("others", [(), ("one more password",)])
-async def test_eviction_does_not_claim_to_have_revoked_a_password_lost_in_a_restore(
+async def test_node_eviction_does_not_claim_to_revoke_a_password_missing_from_the_restored_store(
     lab: DispatchLab, others: tuple[str, ...]
 ) -> None:
     rotating = RotationLab(lab)
@@ -82,7 +82,7 @@ async def test_eviction_does_not_claim_to_have_revoked_a_password_lost_in_a_rest
     assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
 
 
-async def test_eviction_counts_all_of_many_files_that_the_node_reported_after_a_restore(
+async def test_eviction_report_counts_every_secret_file_found_on_the_node_after_a_restore(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
@@ -95,7 +95,7 @@ async def test_eviction_counts_all_of_many_files_that_the_node_reported_after_a_
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_delivery_reports_are_flagged_as_incomplete_if_the_store_lost_writes(
+async def test_report_of_who_received_a_secret_is_marked_incomplete_after_possible_data_loss(
     lab: DispatchLab, is_migration: bool
 ) -> None:
     await lab.deploy_service("db")

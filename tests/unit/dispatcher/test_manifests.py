@@ -53,7 +53,7 @@ async def rotate_secret(lab: DispatchLab, name: str = "db") -> str:
     return context.request_id
 
 
-async def test_first_snapshot_lists_the_requests_that_created_the_service_and_its_secrets(
+async def test_new_node_is_sent_the_ids_of_the_requests_that_created_its_services_and_secrets(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db", "tls")
@@ -88,7 +88,7 @@ async def test_delta_message_has_only_the_id_of_the_request_that_caused_it(lab: 
         assert (await agent.link.next(wire.Delta)).request_ids == (back.request_id,)
 
 
-async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
+async def test_reconnecting_node_is_sent_request_ids_only_for_the_changes_that_it_missed(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db", "tls")
@@ -101,7 +101,7 @@ async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
         assert (await agent.link.next(wire.Snapshot)).request_ids == (rotation,)
 
 
-async def test_request_id_of_a_rollback_is_sent_even_to_a_node_that_has_the_restored_version(
+async def test_node_is_sent_the_request_id_of_a_secret_rollback(
     lab: DispatchLab,
 ) -> None:
     """An update to a node carries the id of the request that caused it. Before a rollback, a node
@@ -185,7 +185,7 @@ async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
         assert (await agent.link.next(wire.Delta)).request_ids == ()
 
 
-async def test_stale_task_status_does_not_keep_request_ids_from_being_sent_to_a_node(
+async def test_request_ids_are_sent_again_when_a_service_returns_to_a_node(
     lab: DispatchLab,
 ):
     """An update to a node carries the ids of the requests that the node has not seen applied. If a

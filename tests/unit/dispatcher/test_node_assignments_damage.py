@@ -56,7 +56,7 @@ async def damage_record(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
 
 
 @pytest.mark.parametrize("kind", [*SOURCES, Kind.TASK_STATUS, Kind.MANAGER, Kind.AUTHORITY])
-async def test_damaged_record_does_not_stop_rotation_for_another_service(
+async def test_damaged_record_of_one_service_does_not_stop_secret_rotation_for_another(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     async with lab.connect_agent(node_id) as agent:
@@ -119,7 +119,7 @@ async def test_evicted_node_is_told_to_wipe_its_files_even_if_a_damaged_record_s
 
 
 @pytest.mark.parametrize("kind", [Kind.SECRET, Kind.ROLLOUT])
-async def test_manager_with_a_damaged_store_disconnects_its_agent_if_another_manager_is_intact(
+async def test_manager_with_damaged_data_disconnects_agents_if_a_healthy_manager_exists(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
@@ -166,7 +166,7 @@ def list_damage_findings(lab: DispatchLab, principal: Principal = ADMIN) -> list
     return [finding["why"] for finding in damage_findings(lab.view, principal, {}, ManagerId("m1"))]
 
 
-async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_id: NodeId) -> None:
+async def test_secret_cannot_be_rolled_back_to_a_damaged_version(lab: DispatchLab, node_id: NodeId):
     await lab.rotate("red", b"second")
     await damage_record(lab, Kind.SECRET_VALUE, node_id)
     with pytest.raises(IntegrityError, match="version 1 of secret 'red' is damaged"):
@@ -190,7 +190,7 @@ async def test_tasks_are_listed_although_their_secret_is_damaged(
     ] == [("red", None)]
 
 
-async def test_status_stops_reporting_suspended_deliveries_once_they_resume(
+async def test_warning_about_paused_secret_deliveries_disappears_once_they_resume(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     """When the manager discovers a corrupt secret value, it suspends deliveries to the node. The
@@ -209,7 +209,7 @@ async def test_status_stops_reporting_suspended_deliveries_once_they_resume(
     assert "(version 1 of red)" in finding
 
 
-async def test_status_does_not_blame_agents_when_a_damaged_record_suspends_deliveries(
+async def test_status_does_not_blame_agents_when_a_damaged_record_blocks_secret_deliveries(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     await damage_record(lab, Kind.TASK, node_id)
@@ -224,7 +224,7 @@ async def test_status_does_not_blame_agents_when_a_damaged_record_suspends_deliv
     assert "restart" not in finding
 
 
-async def test_status_says_when_no_record_of_a_kind_can_be_trusted(
+async def test_status_reports_when_store_damage_makes_all_service_records_untrustworthy(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     """Some damage, such as a mismatch with the audit log, casts doubt on all records of one type,
@@ -247,7 +247,7 @@ async def test_damage_warning_suggests_the_audit_verify_command_only_to_those_wh
 
 
 @pytest.mark.parametrize("kind", SOURCES)
-async def test_damaged_secret_does_not_stop_delivery_of_another_services_secret(lab, node_id, kind):
+async def test_intact_secret_is_delivered_while_another_secret_is_damaged(lab, node_id, kind):
     await damage_record(lab, kind, node_id)
     assert await issue_secret(lab, node_id, "blue", "blue") == (1, b"blue")
     with pytest.raises(IntegrityError):

@@ -103,7 +103,7 @@ async def test_redelivering_a_removed_file_reuses_its_delivery_receipt(
     assert again.issued_at == lab.clock.now_s()
 
 
-async def test_version_recorded_as_removed_counts_as_present_again_once_the_node_acks_it(
+async def test_secret_no_longer_counts_as_deleted_from_a_node_that_reports_having_it_again(
     lab: DispatchLab,
 ):
     node_id, service_id = await place_and_issue(lab, "db")
@@ -240,7 +240,7 @@ async def test_lagging_manager_cannot_deliver_a_secret_to_a_node_that_is_no_long
     assert len(lab.view.receipts) == 0
 
 
-async def test_evicted_node_is_left_out_of_a_batched_write_of_delivery_receipts(
+async def test_delivery_to_several_nodes_is_recorded_for_all_except_an_evicted_node(
     lab: DispatchLab,
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(4)]
@@ -319,7 +319,7 @@ async def test_two_sessions_of_a_node_may_ack_at_once(lab: DispatchLab) -> None:
     assert receipt.dropped_at is not None
 
 
-async def test_service_reported_as_both_mounted_and_removed_in_one_ack_counts_as_removed(
+async def test_secret_file_counts_as_deleted_if_one_ack_reports_it_as_both_present_and_deleted(
     lab: DispatchLab,
 ) -> None:
     node_id, service_id = await place_and_issue(lab, "db")

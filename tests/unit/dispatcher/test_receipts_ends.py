@@ -72,7 +72,7 @@ async def test_delivery_stops_being_pending_if_its_version_is_replaced_before_it
     ]
 
 
-async def test_superseded_delivery_still_counts_as_sent_if_its_ack_was_lost(
+async def test_unacknowledged_secret_version_still_counts_as_sent_after_a_rotation(
     lab: DispatchLab,
 ) -> None:
     """A node may have read a secret without acknowledging it, so reports of who received the secret
@@ -103,9 +103,7 @@ async def test_superseded_delivery_still_counts_as_sent_if_its_ack_was_lost(
 
 
 @pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
-async def test_files_of_a_removed_service_count_as_deleted_only_after_a_current_successful_ack(
-    lab, report
-):
+async def test_files_of_a_removed_service_count_as_deleted_only_once_the_node_confirms(lab, report):
     """After a restore, recovery or reboot, an agent may have no files of a removed service left,
     and so never reports deleting them. An acknowledgement that omits the service therefore counts
     as proof of deletion, unless it is for an update from before the removal.
@@ -125,7 +123,7 @@ async def test_files_of_a_removed_service_count_as_deleted_only_after_a_current_
     assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
 
 
-async def test_rollback_records_the_old_version_as_pending_again_before_resending_it(
+async def test_secret_resent_after_a_rollback_is_pending_until_the_node_acknowledges_it(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -167,7 +165,7 @@ async def test_delivery_stops_being_pending_if_its_service_is_removed_before_it_
     assert list_pending_versions(lab, node_id) == []
 
 
-async def test_cancelled_delivery_is_closed_by_sending_the_node_an_empty_update(
+async def test_cancelled_secret_delivery_does_not_stay_pending_forever(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     """A delivery may be recorded and then cancelled before it is sent. Only the node's next

@@ -87,7 +87,7 @@ async def test_deliveries_are_recorded_for_a_service_with_the_maximum_number_of_
     assert count_open_receipts(lab, node_id) == 2 * MAX_REFERENCES
 
 
-async def test_batched_write_of_delivery_receipts_succeeds_even_if_it_grows_during_a_retry(
+async def test_recording_a_batch_of_deliveries_succeeds_even_if_the_batch_grows_during_a_retry(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     """The manager records deliveries to several nodes in one write, and retries it after a
@@ -127,7 +127,7 @@ async def commit_unseen(
     return changing
 
 
-async def test_write_conflicts_of_one_node_do_not_block_delivery_receipts_of_others(
+async def test_conflict_while_recording_a_delivery_to_one_node_does_not_block_other_nodes(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     nodes = await place_service_per_node(hooked_lab, 3)
@@ -155,7 +155,7 @@ def build_conflict_hook(store: SealedStore, node_id: NodeId) -> Hook:
     return change
 
 
-async def test_write_too_large_for_the_storage_engine_does_not_end_the_agents_session(
+async def test_agent_stays_connected_if_the_store_refuses_a_transaction_as_too_large(
     hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     node_id = await hooked_lab.deploy_service("db")

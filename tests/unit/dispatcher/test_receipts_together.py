@@ -110,7 +110,7 @@ async def test_newly_started_manager_sees_the_same_delivery_receipts_and_statuse
     assert not other.view.faults
 
 
-async def test_new_secret_version_never_shows_the_old_health_while_an_ack_is_partly_stored(
+async def test_health_result_from_before_a_rotation_is_never_shown_for_the_new_secret_version(
     lab: DispatchLab, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node's acknowledgement of a new secret version may be stored in several writes. If the task

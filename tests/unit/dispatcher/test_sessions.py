@@ -79,7 +79,7 @@ async def test_node_gets_no_secrets_of_services_on_other_nodes(lab: DispatchLab)
         assert agent.link.values() == []
 
 
-async def test_value_is_sent_again_when_a_removed_service_is_recreated(lab: DispatchLab) -> None:
+async def test_secret_is_sent_again_when_a_removed_service_is_recreated(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
@@ -163,7 +163,7 @@ async def test_evicted_node_gets_a_wipe_order_and_no_more_values(lab: DispatchLa
     assert lab.presence.connected() == 0
 
 
-async def test_evicted_agents_confirmation_of_wiping_secrets_is_stored_before_disconnecting(
+async def test_manager_records_that_an_evicted_node_has_wiped_its_secrets(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db", "key")
@@ -350,7 +350,7 @@ async def test_agent_that_saw_a_newer_revision_than_the_store_gets_nothing(
         assert lab.view.nodes[node_id].record.waits is waits
 
 
-async def test_manager_refuses_and_reports_an_agent_that_has_seen_a_newer_restore_of_the_store(
+async def test_manager_that_missed_a_cluster_restore_refuses_agents_of_the_restored_cluster(
     lab: DispatchLab,
 ) -> None:
     node_id, other = await lab.deploy_service("db"), await lab.join("two")
@@ -376,7 +376,7 @@ async def test_agent_that_last_connected_before_a_store_restore_is_served(lab: D
         await agent.link.next(wire.Snapshot)
 
 
-async def test_agent_is_served_if_it_is_ahead_only_by_a_store_revision_that_changed_no_record(
+async def test_leader_election_does_not_make_a_manager_refuse_an_up_to_date_agent(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """Electing a manager to run background jobs raises the store's revision but changes no record.

@@ -95,7 +95,7 @@ async def test_agent_of_an_older_release_is_not_asked_to_renew_certificates_earl
         assert not any(isinstance(message, wire.RenewEarly) for message in agent.link.sent)
 
 
-async def test_agent_is_asked_once_to_renew_the_nodes_certificate(lab: DispatchLab) -> None:
+async def test_ca_rotation_asks_an_agent_only_once_to_renew_its_node_certificate(lab: DispatchLab):
     node_id = await lab.join("n1")
     keys = NodeKeys.generate(node_id).public_keys()
     hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)

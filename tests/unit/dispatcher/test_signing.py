@@ -85,7 +85,7 @@ async def test_signing_policy_of_a_secret_also_covers_services_pinned_to_one_ver
 
 
 @pytest.mark.threat("T-121")
-async def test_signing_policy_of_a_detached_secret_applies_until_the_node_deletes_its_copy(
+async def test_image_signing_policy_of_a_secret_applies_until_the_node_has_deleted_the_secret(
     lab, signing
 ):
     await signing.require("secret", "password", "release")

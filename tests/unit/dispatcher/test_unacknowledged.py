@@ -85,7 +85,7 @@ async def test_ack_that_arrives_while_its_overdue_warning_is_being_stored_clears
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_only_the_connected_manager_reports_an_overdue_ack_in_an_old_store_format(
+async def test_managers_do_not_share_warnings_about_overdue_acks_in_an_old_store_format(
     lab: DispatchLab,
 ):
     node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
@@ -95,7 +95,7 @@ async def test_only_the_connected_manager_reports_an_overdue_ack_in_an_old_store
         assert await check_overdue(lab, other) == [True, False]
 
 
-async def test_overdue_warning_is_cleared_if_it_was_stored_after_the_ack_arrived(lab):
+async def test_warning_about_a_missing_ack_is_cleared_if_the_ack_has_already_arrived(lab):
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))

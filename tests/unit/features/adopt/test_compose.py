@@ -102,7 +102,7 @@ def stub_service(manager, labels, shown=None, **spec):
     [((), {"owner_labels": ["team"]}), ((), {}), (("--label=team=blue",), {"owner_labels": []})],
     ids=["not given", "older manager", "another value"],
 )
-def test_compose_leaves_another_teams_service_alone_despite_its_compose_label(
+def test_compose_up_and_down_do_not_change_a_service_of_another_team(
     run, manager, context, options, shown
 ) -> None:
     stub_service(manager, {"team": "red"}, shown)
@@ -117,7 +117,7 @@ def test_compose_leaves_another_teams_service_alone_despite_its_compose_label(
     assert all(request.method == "GET" for request in manager.requests)
 
 
-def test_compose_up_refuses_a_service_with_different_labels_even_if_it_adds_no_secret(
+def test_compose_up_refuses_a_team_label_that_differs_from_that_of_the_existing_service(
     run, manager, context
 ) -> None:
     stub_service(manager, {"compose": "", "team": "red"})
@@ -127,9 +127,7 @@ def test_compose_up_refuses_a_service_with_different_labels_even_if_it_adds_no_s
     ]
 
 
-def test_compose_up_updates_a_service_despite_an_extra_label_that_grants_no_access(
-    run, manager, context
-) -> None:
+def test_compose_up_ignores_service_labels_that_do_not_affect_access(run, manager, context) -> None:
     stub_service(manager, {"team": "blue", "note": "x"}, {"owner_labels": ["team"]})
     assert (
         collect_messages(run, *UP, "--secret=a", "--label=team=blue", "x")[0][1]

@@ -231,11 +231,11 @@ def test_possible_secret_among_command_arguments_is_flagged(line, doubt):
     assert doubt in " ".join(check_command(line))
 
 
-def test_word_after_a_password_variable_is_flagged_as_a_secret_only_if_compared_with_it():
+def test_literal_compared_with_a_password_variable_in_a_shell_command_is_flagged_as_a_secret():
     assert check_command("""sh -c 'echo "$API_TOKEN $QUEUE_PASSWORD"; exec sleep infinity'""") == []
     assert check_command("""sh -c 'test "$PASSWORD" = swordfish'""") == ["swordfish"]
 
 
-def test_dotenv_value_in_a_command_is_flagged_as_a_secret_unless_it_is_a_known_setting():
+def test_dotenv_value_in_a_container_command_is_flagged_unless_its_variable_name_is_harmless():
     assert check_command("serve @@ swordfish", "${ADMIN}", ADMIN="swordfish") == ["swordfish"]
     assert check_command("serve @@ swordfish", "${DB_NAME}", DB_NAME="swordfish") == []

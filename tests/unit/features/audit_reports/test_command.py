@@ -74,7 +74,7 @@ def test_audit_query_fetches_all_pages_even_after_an_empty_page(
     ("since", "is_behind"),
     [([], True), (["--since", "2026-01-01"], True), (["--since", "1h"], False)],
 )
-def test_audit_query_names_the_archive_that_has_older_entries(
+def test_audit_query_says_which_archive_holds_the_entries_trimmed_from_the_log(
     run: Run, manager: Canned, context: Context, since: list[str], is_behind: bool
 ) -> None:
     at = {"at": "2026-01-02T00:00:00.000Z", "export": "2.audit", "exported_by": "m1", "number": 2}

@@ -102,7 +102,7 @@ async def test_audit_entry_of_a_delivery_stays_compatible_with_earlier_releases(
     assert has_names == (lab.view.format >= FORMAT_3)
 
 
-async def test_audit_log_still_shows_names_in_deliveries_after_the_objects_are_removed(
+async def test_audit_log_still_lists_the_deliveries_of_a_removed_secret(
     lab: DispatchLab,
 ) -> None:
     await lab.services.remove(lab.context(), "web")

@@ -93,7 +93,7 @@ async def test_reading_an_archive_returns_its_entries_and_is_audited(
 
 
 @pytest.mark.control("T-43", without="cluster/store/audit_export.py::verify_archive")
-async def test_archive_replaced_by_an_older_one_is_detected_only_with_an_audit_checkpoint(
+async def test_detecting_that_one_audit_archive_was_copied_over_another_requires_a_checkpoint(
     archive: Archive, stores: StoreFixture
 ) -> None:
     old, newest = [await archive.export(name) for name in ("a", "b")]

@@ -105,7 +105,7 @@ async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
 
 
 @pytest.mark.threat("T-56")
-async def test_checkpoint_signed_after_a_rewrite_does_not_reveal_it(
+async def test_audit_checkpoint_cannot_reveal_tampering_from_before_it_was_signed(
     lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
     """This is a known limit: a checkpoint reveals only changes made after it was signed."""

@@ -41,7 +41,7 @@ async def test_after_a_restore_a_node_keeps_its_tasks_until_a_minute_after_it_is
     assert not restored.has_awaited_nodes(lab.view)
 
 
-async def test_restored_rollout_keeps_running_while_its_nodes_await_readmission(lab: ControlLab):
+async def test_rollout_in_progress_survives_a_restore_from_backup(lab: ControlLab):
     fleet = Fleet(lab)
     await fleet.set_up()
     rollout = await fleet.rotate()
@@ -103,7 +103,7 @@ async def test_restore_rehearsal_would_revoke_live_passwords_if_rotations_were_n
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_revocation_and_scheduled_rotation_wait_for_nodes_after_restore_or_recovery(
+async def test_password_rotation_waits_for_nodes_to_rejoin_after_a_restore_or_quorum_recovery(
     lab: ControlLab, is_restore: bool
 ) -> None:
     rotating = RotationLab(lab)

@@ -63,7 +63,7 @@ async def test_operator_must_be_approved_again_after_each_quorum_recovery(lab):
 
 
 @pytest.mark.parametrize("is_discarded", [True, False])
-async def test_reusing_a_suspended_operators_name_does_not_revive_their_certificate(
+async def test_certificate_disabled_by_a_restore_stays_invalid_if_the_operator_name_is_reused(
     lab, is_discarded
 ):
     if is_discarded:
@@ -73,7 +73,9 @@ async def test_reusing_a_suspended_operators_name_does_not_revive_their_certific
         authenticate(lab)
 
 
-async def test_operator_who_was_suspended_at_backup_time_must_be_added_again_after_a_restore(lab):
+async def test_operator_who_awaited_approval_at_backup_time_must_be_added_again_after_a_restore(
+    lab,
+):
     await commit_in_batches(lab.store, removals(lab.view))
     with pytest.raises(Conflict, match="operator add"):
         await decide(lab, admits=True)

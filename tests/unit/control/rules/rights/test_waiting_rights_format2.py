@@ -97,7 +97,7 @@ def get_active_rights(lab):
 @pytest.mark.threat("T-136")
 @pytest.mark.parametrize("admits", [True, False])
 @pytest.mark.parametrize("is_suspended_again", [True, False])
-async def test_access_right_suspended_by_a_restore_has_no_effect_unless_it_is_approved(
+async def test_access_right_restored_from_a_backup_works_only_after_approval(
     lab, admits, is_suspended_again
 ):
     if is_suspended_again:
@@ -127,13 +127,13 @@ async def test_removed_member_group_or_key_no_longer_awaits_approval_after_a_res
     assert list_waiting_rights(lab) == []
 
 
-async def test_recreated_team_inherits_no_suspended_rights(lab):
+async def test_recreated_team_does_not_inherit_memberships_that_await_approval(lab):
     await Teams(lab.requests).remove(lab.context(), "Red")
     await Teams(lab.requests).create(lab.context(), TeamDraft(name="Red"))
     assert list_waiting_rights(lab) == KEYS
 
 
-async def test_secret_access_report_lists_suspended_members_as_awaiting_approval(lab):
+async def test_secret_access_report_lists_team_members_who_await_approval_after_a_restore(lab):
     await lab.create_secret("db", team="red")
     assert "bob" in {
         way["name"]
@@ -142,7 +142,7 @@ async def test_secret_access_report_lists_suspended_members_as_awaiting_approval
     }
 
 
-async def test_keys_suspended_by_a_restore_keep_their_names_and_count_toward_the_key_limit(lab):
+async def test_recovery_keys_awaiting_approval_after_a_restore_count_toward_the_key_limit(lab):
     assert choose_unlock_key_name(lab.view, "bob") == "restored-1"
     for number in range(MOST_RECOVERY_KEYS - 1):
         await lab.write(replace(SAFE, id=str(number)))
@@ -154,7 +154,7 @@ async def test_keys_suspended_by_a_restore_keep_their_names_and_count_toward_the
 
 
 @only_parked
-async def test_list_of_suspended_rights_omits_those_that_an_older_release_overwrote(lab):
+async def test_restored_access_right_is_not_offered_for_approval_if_it_has_since_been_changed(lab):
     """A restore suspends team memberships and keys, and lists them for an admin to approve. A
     manager of an older release can change those teams and keys without updating the list. The
     outdated entries must be hidden, or approving one could undo the newer change.
@@ -175,7 +175,7 @@ async def test_list_of_suspended_rights_omits_those_that_an_older_release_overwr
 
 
 @only_parked
-async def test_repr_of_the_suspended_keys_record_hides_the_keys(lab):
+async def test_repr_does_not_reveal_recovery_keys_that_await_approval(lab):
     record = lab.view.names[PARKED_KEYS_ID].record
     assert "proof_key" in record.owner
     assert "proof_key" not in repr(record)

@@ -46,5 +46,5 @@ async def test_crashed_service_is_named_only_to_those_who_see_it(lab, principal,
 
 
 @pytest.mark.threat("T-150")
-async def test_rollout_does_not_warn_of_another_teams_crash_if_the_secret_owner_overrides_them(lab):
+async def test_owner_decides_flag_hides_rollout_warnings_about_crashes_in_other_teams(lab):
     assert await list_doubts(lab, ADMIN, owner_decides=True) == []

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control.rules.rollouts.rollouts import LiveRecords
 
 
-def test_live_records_reflect_later_changes_of_their_source() -> None:
+def test_live_records_mapping_reflects_changes_to_the_underlying_dict() -> None:
     rows = {"a": 1}
     live = LiveRecords(rows.get, lambda: iter(rows))
     assert live["a"] == 1
@@ -20,14 +20,14 @@ def test_live_records_reflect_later_changes_of_their_source() -> None:
         live["a"]
 
 
-def test_live_records_omit_keys_whose_lookup_returns_none() -> None:
+def test_live_records_mapping_treats_a_none_value_as_a_missing_key() -> None:
     rows = {"a": 1, "b": 2}
     even = LiveRecords(lambda key: n if (n := rows.get(key, 1)) % 2 == 0 else None, rows.__iter__)
     assert dict(even) == {"b": 2}
     assert "a" not in even
 
 
-def test_live_records_look_up_only_the_requested_key() -> None:
+def test_reading_one_key_of_a_live_records_mapping_does_not_load_all_records() -> None:
     lookups: list[str] = []
 
     def find(key: str) -> int:

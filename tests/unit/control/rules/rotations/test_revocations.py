@@ -16,7 +16,7 @@ OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
     ("hook", "remaining"),
     [("present", {("former", "b")}), ("former", {("present", "a"), ("former", "b")})],
 )
-def test_reusing_a_password_cancels_its_revocation_only_for_the_current_rotation_hook(
+def test_reused_password_must_still_be_revoked_by_a_rotation_hook_that_was_replaced(
     hook, remaining
 ):
     """An old password must not be revoked while a newer version of the secret reuses it. The

@@ -54,7 +54,7 @@ async def unpin(old: RotationLab) -> None:
 
 
 @pytest.mark.parametrize("rotations", [1, 2])
-async def test_old_password_is_revoked_if_its_service_stops_using_it_after_a_cluster_upgrade(
+async def test_password_replaced_before_a_cluster_upgrade_is_revoked_once_no_service_uses_it(
     old: RotationLab, rotations: int
 ) -> None:
     for _ in range(rotations):
@@ -91,7 +91,7 @@ async def test_manually_replaced_password_is_revoked_by_the_next_hook_rotation(o
     assert old.party.accepted == {old.value()}
 
 
-async def test_revocation_that_an_admin_abandoned_does_not_become_pending_again(old: RotationLab):
+async def test_password_revocation_cancelled_by_an_admin_stays_cancelled(old: RotationLab):
     await rotate(old)
     await upgrade(old)
     await old.scheduled.abandon_revocation(old.control.context(), "db", 1)

@@ -156,7 +156,7 @@ def test_generator_uses_every_character_of_its_alphabet(letter: str, size: int, 
 
 
 @pytest.mark.parametrize("text", ["{b:16}", "{a:20}", "{h:24}", "pw-{b:16}{b:1}", "{a: 1} {b:16}"])
-def test_custom_value_format_is_accepted_if_one_part_has_96_random_bits(text: str) -> None:
+def test_password_pattern_is_accepted_if_one_placeholder_has_96_random_bits(text: str) -> None:
     assert recipe(text).generator.value == text
 
 

@@ -115,7 +115,7 @@ async def test_owner_sees_that_another_teams_service_rolled_back_the_rotation(sh
     assert shared.inspect_rollout()["state"] == "finished"
 
 
-async def test_only_the_secret_owner_is_told_how_to_override_another_teams_rollback(shared):
+async def test_team_that_does_not_own_a_secret_is_not_advised_to_use_the_owner_decides_flag(shared):
     await shared.set_up()
     await shared.rotate()
     grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
@@ -124,7 +124,7 @@ async def test_only_the_secret_owner_is_told_how_to_override_another_teams_rollb
     assert shown["reason"] == "trial on n1: unhealthy"
 
 
-async def test_secret_owner_can_force_a_rollout_that_another_teams_failure_paused(shared):
+async def test_secret_owner_can_resume_a_rollout_paused_by_a_failure_in_another_team(shared):
     await shared.set_up(UpdateDraft())
     await shared.rotate()
     assert shared.inspect_rollout()["state"] == "paused"
@@ -151,7 +151,7 @@ async def test_another_team_cannot_stop_a_rotation_if_the_secret_leaked_or_its_o
 
 
 @pytest.mark.control("T-150", without="cluster/control/rules/secrets/ownership.py::Ownership")
-async def test_without_the_ownership_check_another_team_rolls_back_the_rotation(
+async def test_another_team_could_undo_a_rotation_if_secret_ownership_were_not_checked(
     shared, monkeypatch
 ):
     await shared.set_up()
@@ -164,7 +164,7 @@ async def test_without_the_ownership_check_another_team_rolls_back_the_rotation(
     assert shared.inspect_rollout()["version"] == 3
 
 
-async def test_another_team_can_undo_rotations_again_once_the_owner_override_is_turned_off(shared):
+async def test_turning_off_the_owner_decides_flag_lets_other_teams_undo_a_rotation(shared):
     await shared.set_up()
     await let_owner_decide(shared.lab)
     await let_owner_decide(shared.lab, decides=False)
@@ -173,7 +173,9 @@ async def test_another_team_can_undo_rotations_again_once_the_owner_override_is_
 
 
 @pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
-async def test_other_teams_delivery_error_is_reported_but_causes_no_rollback(shared, blue):
+async def test_owner_decides_flag_prevents_a_rollback_when_delivery_to_another_team_fails(
+    shared, blue
+):
     await shared.set_up(**blue)
     await let_owner_decide(shared.lab)
     shared.errors["trial"] = "no space"
@@ -184,7 +186,7 @@ async def test_other_teams_delivery_error_is_reported_but_causes_no_rollback(sha
     assert shown["reason"] == "another team's service on n1: its agent reports an error"
 
 
-async def test_failing_service_of_the_secret_owner_causes_a_rollback_despite_the_owner_override(
+async def test_owner_decides_flag_still_allows_a_rollback_when_a_service_of_the_owner_fails(
     shared,
 ):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
@@ -295,9 +297,8 @@ async def test_failed_confirm_hook_does_not_cause_a_rollback_to_a_compromised_ve
 
 
 @pytest.mark.parametrize("protect", [None, let_owner_decide, expose])
-async def test_old_password_used_by_another_team_is_revoked_only_if_leaked_or_its_owner_insists(
-    hooked, protect
-):
+async def test_old_password_stays_valid_by_default_while_another_team_uses_it(hooked, protect):
+    """The password is revoked anyway if it has leaked, or if its owner set `--owner-decides`."""
     lab = hooked.control
     pin = [ReferenceDraft(source="db", version=1)]
     await lab.create_service("trial", labels=RED, uid=21_001, references=pin)

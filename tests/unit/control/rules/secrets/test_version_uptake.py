@@ -101,7 +101,7 @@ async def test_old_password_is_revoked_after_30_seconds_if_a_program_restart_sta
 
 
 @pytest.mark.threat("T-198")
-async def test_program_crash_delays_password_revocation_even_before_the_rollout_records_it(
+async def test_old_password_stays_valid_if_the_application_crashes_just_after_a_rotation(
     rotating,
 ):
     await update_service(rotating, health=HealthDraft(process=True))
@@ -126,7 +126,9 @@ async def test_timeout_given_for_a_rotation_overrides_the_update_timeout_of_the_
 
 
 @pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT[:-9]])
-async def test_old_value_in_a_process_environment_does_not_delay_revocation(rotating, notice):
+async def test_old_password_is_revoked_even_if_a_process_still_has_it_in_its_environment(
+    rotating, notice
+):
     await rotate(rotating, notice)
     assert is_revoked(rotating)
 
@@ -139,7 +141,7 @@ async def test_rotation_without_a_hook_does_not_wait_for_a_program_that_could_no
     assert rotating.fetch_rotation.step == "done"
 
 
-async def test_revocation_stays_pending_until_the_crashed_program_runs_again(rotating):
+async def test_old_password_stays_valid_until_a_crashed_application_runs_again(rotating):
     await rotate(rotating, RESTART_FAILED, overlap_s=5.0)
     for notice in (RESTART_FAILED, RESTARTING, UNPROVEN):
         await report(rotating, notice, after_s=600)
@@ -172,7 +174,9 @@ async def test_rollback_after_a_failed_program_restart_revokes_the_new_password(
     assert back.body["hook_not_called"] == ""
 
 
-async def test_crash_still_delays_revocation_after_the_node_loses_its_files(rotating):
+async def test_old_password_of_a_crashed_application_stays_valid_if_the_secret_files_disappear(
+    rotating,
+):
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
     (status,) = lab.view.task_statuses.values()
@@ -200,7 +204,7 @@ async def test_on_failure_option_decides_whether_a_failed_program_restart_undoes
     assert is_revoked(rotating) is True
 
 
-async def test_program_failure_after_a_successful_update_does_not_fail_the_unfinished_rollout(
+async def test_rollout_continues_if_an_application_crashes_after_being_updated_successfully(
     rotating,
 ):
     lab = rotating.control
@@ -223,7 +227,7 @@ async def test_old_password_is_eventually_revoked_even_if_the_program_never_runs
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("notice", [RESTARTING, RESTART_FAILED])
 @pytest.mark.parametrize("reason", ["urgent", "exposed", "owner decides"])
-async def test_urgent_or_forced_revocation_does_not_wait_for_the_program_to_restart(
+async def test_urgent_password_revocation_does_not_wait_for_the_application_to_restart(
     rotating, notice, reason
 ):
     if reason == "exposed":
@@ -237,7 +241,7 @@ async def test_urgent_or_forced_revocation_does_not_wait_for_the_program_to_rest
 
 
 @pytest.mark.control("T-198", without="cluster/control/rules/secrets/version_uptake.py::is_routine")
-async def test_failed_restart_delays_an_urgent_revocation_if_the_urgency_check_is_disabled(
+async def test_application_crash_would_delay_an_urgent_password_revocation_if_urgency_were_ignored(
     rotating, monkeypatch
 ):
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
