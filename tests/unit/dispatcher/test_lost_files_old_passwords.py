@@ -66,7 +66,7 @@ async def test_possibly_outdated_password_is_only_a_warning_if_a_node_survived_t
     assert list_finding_levels(lab) == ["weak"]
 
 
-async def test_status_omits_the_stale_password_warning_if_a_node_reports_a_newer_version(
+async def test_restored_password_is_not_listed_as_unverified_if_a_node_has_its_replacement(
     lab, node_id
 ):
     await begin_incarnation(lab)
