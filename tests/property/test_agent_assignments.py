@@ -52,7 +52,7 @@ def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, Serv
 
 
 @given(st.lists(sets, min_size=1, max_size=5), st.booleans())
-def test_applying_a_mount_plan_updates_accepted_services_and_leaves_refused_ones_unchanged(
+def test_agent_applies_valid_service_updates_and_skips_invalid_updates(
     history: list[list[ServiceAssignment]], share_uid: bool
 ) -> None:
     node: dict[str, ServiceAssignment] = {}
@@ -76,7 +76,7 @@ def test_applying_a_mount_plan_updates_accepted_services_and_leaves_refused_ones
 
 
 @given(services)
-def test_agent_treats_a_service_as_unchanged_if_only_its_spec_number_differs(
+def test_agent_treats_a_new_service_version_with_identical_settings_as_unchanged(
     service: ServiceAssignment,
 ):
     clean = msgspec.structs.replace(service, name="red", uid=1000, files=())

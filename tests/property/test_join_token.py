@@ -67,9 +67,7 @@ def test_repr_and_str_of_a_join_token_hide_its_secret(token: JoinToken) -> None:
 
 
 @given(token=tokens, other=tokens)
-def test_join_token_matches_a_digest_only_if_it_is_the_hash_of_the_tokens_secret(
-    token: JoinToken, other: JoinToken
-):
+def test_join_token_matches_only_the_hash_of_its_own_secret(token: JoinToken, other: JoinToken):
     assert token.matches(token.secret_digest())
     assert other.matches(token.secret_digest()) == (other.secret == token.secret)
     assert not token.matches(token.secret.reveal())

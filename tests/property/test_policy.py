@@ -95,7 +95,7 @@ def test_admin_has_every_right_of_deployer_and_auditor(
 
 
 @given(PRINCIPALS, LABELS)
-def test_object_is_visible_to_admins_auditors_and_deployers_with_matching_labels(
+def test_deployers_see_only_objects_with_their_labels_while_admins_and_auditors_see_all(
     principal: Principal, labels: dict[str, str]
 ) -> None:
     shown = in_reach(principal, labels)

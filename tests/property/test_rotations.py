@@ -121,7 +121,7 @@ async def test_rotation_that_its_hook_cannot_confirm_is_rolled_back_despite_a_ma
 
 
 @pytest.mark.parametrize("dies_before", range(1, 14, 3))
-async def test_rotation_keeps_the_old_version_if_hook_responses_are_lost_and_the_manager_crashes(
+async def test_rotation_is_rolled_back_if_the_hook_does_not_reply_even_if_the_manager_crashes(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.lost.add(PREPARE)

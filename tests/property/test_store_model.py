@@ -127,7 +127,9 @@ async def play(acts: list[PlannedWrite], seed: int) -> None:
 
 @settings(max_examples=40)
 @given(acts=st.lists(ACTS, min_size=1, max_size=25), seed=st.integers(0, 2**32))
-def test_writes_from_two_managers_match_naive_model(acts: list[PlannedWrite], seed: int) -> None:
+def test_store_shared_by_two_managers_behaves_like_a_simple_reference_model(
+    acts: list[PlannedWrite], seed: int
+):
     asyncio.run(play(acts, seed))
 
 

@@ -179,7 +179,7 @@ TestVersions = Versions.TestCase
 TestVersions.settings = settings(max_examples=60, stateful_step_count=40)
 
 
-def test_rolled_back_secret_version_is_pruned_before_older_versions() -> None:
+def test_pruning_first_deletes_the_secret_version_that_a_rollback_undid() -> None:
     """A version that was undone by a rollback is probably bad, so older versions are more worth
     keeping. For the same reason, a later rollback skips it unless it is requested by number.
     """

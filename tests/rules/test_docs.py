@@ -159,7 +159,7 @@ def test_each_user_guide_page_links_to_the_next_page(root: Path) -> None:
         assert (page.parent / last_link).resolve() == following.resolve(), page
 
 
-def test_the_glossary_explains_only_words_that_pages_use(root: Path) -> None:
+def test_every_glossary_term_is_used_in_the_manual(root: Path) -> None:
     texts = load_manual(root)
     entries = re.findall(r"^- \*\*(.+?)\*\*", texts.pop("reference/glossary.md"), re.MULTILINE)
     prose = " ".join(" ".join(texts.values()).lower().split())

@@ -23,7 +23,7 @@ __all__ = ["config", "key", "shared", "victim"]  # fixtures
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-61")]
 
 
-async def test_agent_runs_no_commands_for_a_legacy_service_with_the_uid_of_a_host_user(
+async def test_agent_skips_health_checks_of_an_existing_service_that_has_the_uid_of_a_host_user(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
     """Older managers allowed a service to have the uid of a user of the host. The agent still
@@ -56,7 +56,7 @@ async def test_agent_refuses_service_whose_uid_belongs_to_local_account(
     assert not stolen_copy.exists()
 
 
-async def test_service_configured_with_a_host_account_runs_commands_as_that_account(
+async def test_health_check_runs_as_the_host_account_configured_for_the_service(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
     """The service specifies the account by name, because its uid may differ between machines."""

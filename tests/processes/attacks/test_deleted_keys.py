@@ -84,7 +84,7 @@ def test_a_deleted_key_is_not_on_the_raw_disk(disk, delete, monkeypatch):
     assert read_raw(disk).count(old_key) > 0
 
 
-def test_exporting_a_key_again_keeps_its_bind_mounted_file_readable(disk):
+def test_rewriting_a_key_file_does_not_erase_the_copy_mounted_in_a_container(disk):
     key, mounted = disk / "key.pem", disk / "in-container"
     bundles._write_key(key, b"key")
     mounted.touch()

@@ -56,7 +56,7 @@ def test_messages_from_manager_to_agent_contain_no_plaintext_secret_value(
     assert list(session.decrypt_values(messages).values()) == [CANARY]
 
 
-def test_agent_session_without_a_key_for_encrypting_values_is_refused(
+def test_manager_refuses_an_agent_session_that_offers_no_valid_encryption_key(
     cluster: RunningCluster, node: Credential
 ) -> None:
     for keys in ((), (EnvelopeKey("plain", b""),), (EnvelopeKey("x25519", b"short"),)):

@@ -237,7 +237,7 @@ def test_random_websocket_frames_end_an_agent_session_without_harming_the_manage
         session.receive_until_closed()
 
 
-def test_node_cannot_falsify_status_of_another_node_with_a_huge_acknowledgement(
+def test_node_cannot_falsify_the_status_of_a_service_on_another_node(
     cluster: RunningCluster,
 ):
     """A hostile node reports an error and 10,000 received secret versions for a service that runs

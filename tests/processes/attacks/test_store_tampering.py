@@ -326,7 +326,7 @@ async def revoke_node(store: SealedStore) -> None:
 
 
 @pytest.mark.threat("T-04")
-async def test_replayed_older_record_is_refused(lab: StoreFixture, store: SealedStore) -> None:
+async def test_replay_of_an_outdated_store_record_is_refused(lab: StoreFixture, store: SealedStore):
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
     await revoke_node(store)
@@ -335,7 +335,7 @@ async def test_replayed_older_record_is_refused(lab: StoreFixture, store: Sealed
 
 
 @pytest.mark.threat("T-04")
-async def test_replayed_older_record_is_refused_after_store_reload(
+async def test_replay_of_an_outdated_record_is_refused_even_after_the_manager_reloads_the_store(
     lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.NODE, "n1")

@@ -41,7 +41,7 @@ def shared() -> Iterator[Path]:
 
 
 @pytest.mark.threat("T-57")
-def test_queued_command_never_runs_as_new_service_with_same_name(
+def test_reload_command_of_a_removed_service_cannot_run_in_a_new_service_of_the_same_name(
     cluster: RunningCluster, shared: Path
 ) -> None:
     """A removed service's on-change commands may still be queued when another team creates a

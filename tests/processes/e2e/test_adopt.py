@@ -163,7 +163,7 @@ def test_compose_adopt_refuses_to_reuse_secrets_or_services_that_it_did_not_crea
     assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
-def test_compose_adopt_refuses_to_reuse_a_service_with_other_labels_or_a_health_command(
+def test_compose_adopt_refuses_to_reuse_an_existing_service_with_conflicting_settings(
     admin, run, tmp_path
 ):
     wiki = write_project(tmp_path / "wiki")
@@ -178,7 +178,9 @@ def test_compose_adopt_refuses_to_reuse_a_service_with_other_labels_or_a_health_
     assert [reference["target"] for reference in references] == ["with-secrets"]
 
 
-def test_adopt_refuses_a_second_compose_project_with_the_same_directory_name(agent, run, tmp_path):
+def test_compose_adopt_refuses_a_project_with_the_same_name_as_an_already_adopted_project(
+    agent, run, tmp_path
+):
     first = write_project(tmp_path / "a" / "docker")
     second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
     assert run("compose", "adopt", first, "--apply")[0] == 0
@@ -210,7 +212,9 @@ def test_adopt_errors_contain_no_secret_value(run, tmp_path, monkeypatch, capfd)
     assert PASSWORD in capfd.readouterr().err
 
 
-def test_rotation_warns_if_the_database_reads_its_password_only_once(admin, run, tmp_path):
+def test_rotation_warns_if_the_database_container_would_ignore_the_new_password(
+    admin, run, tmp_path
+):
     assert run("compose", "adopt", write_project(tmp_path / "once"), "--apply")[0] == 0
     rotate = ("secret", "rotate", "once-db-password", "--detach")
     assert "only once" in admin.run(*rotate[:-1], "-", stdin=b"by hand").stderr
@@ -227,7 +231,7 @@ def test_rotation_warns_if_the_secret_looks_like_a_data_encryption_key(admin, ru
     assert "stored data may depend" in rotated.stderr
 
 
-def test_rerun_of_compose_adopt_applies_an_edited_database_url_but_no_edited_password(
+def test_rerun_of_compose_adopt_updates_a_database_url_but_keeps_the_stored_password(
     agent, run, tmp_path
 ):
     mail = write_project(tmp_path / "mail")
@@ -265,7 +269,7 @@ def test_compose_adopt_merges_two_secrets_only_if_their_values_are_known_to_matc
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
 
 
-def test_rerun_of_compose_adopt_writes_an_edited_database_url_into_its_wrapper_script(
+def test_rerun_of_compose_adopt_updates_the_database_url_in_the_container_startup_script(
     admin, agent, run, tmp_path
 ):
     # There is no engine: every image has a shell, and no container exists.
@@ -295,7 +299,7 @@ def test_rerun_of_compose_adopt_writes_an_edited_database_url_into_its_wrapper_s
 
 
 @pytest.mark.parametrize("state", ["new", "edited"])
-def test_adopt_with_hook_network_flag_adds_to_the_networks_of_a_compose_service(
+def test_compose_adopt_can_connect_a_container_to_the_network_used_by_rotation_hooks(
     run, tmp_path, monkeypatch, state
 ):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
@@ -345,7 +349,7 @@ def test_adopt_with_hook_network_flag_adds_to_the_networks_of_a_compose_service(
 
 
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
-def test_compose_adopt_turns_its_restart_on_change_flag_into_a_volume_option(
+def test_compose_adopt_can_configure_containers_to_restart_when_a_secret_changes(
     run, tmp_path, monkeypatch, state
 ):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))

@@ -155,7 +155,7 @@ def test_program_is_signalled_once_for_each_rotation_of_its_secret(
         wait_until(lambda: service.lines()[-1][2:] == ["2", "three"], "the next one too")
 
 
-def test_on_change_command_runs_with_the_uid_of_its_service_and_a_timeout(
+def test_reload_command_runs_with_the_uid_of_its_service_and_a_timeout(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
     place = cluster.base / "noted"

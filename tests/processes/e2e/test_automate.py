@@ -147,7 +147,7 @@ def test_provisioning_script_keeps_working_for_90_days_by_renewing_its_certifica
 
 
 @pytest.mark.long
-def test_ci_job_that_discards_renewed_certificates_is_warned_of_the_expiry_date(tmp_path):
+def test_ci_job_that_keeps_using_its_original_certificate_is_warned_before_expiry(tmp_path):
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job = Job(cluster)

@@ -175,7 +175,7 @@ def test_quiet_and_json_modes_print_no_summary_of_changes_except_in_a_dry_run(sh
 
 
 @pytest.mark.parametrize("flags", ["--account-rm", "--account www", "--constraint-add node.id!=x"])
-def test_service_update_suggests_no_rollback_that_would_restore_only_some_settings(shell, flags):
+def test_service_update_does_not_suggest_a_rollback_that_cannot_fully_undo_the_update(shell, flags):
     name = f"as-{len(flags)}"
     run_for_notes(shell, f"service create {name} --account postgres --detach")
     before = inspect_service(shell, name)["spec"]

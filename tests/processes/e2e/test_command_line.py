@@ -418,7 +418,7 @@ def test_operator_can_run_only_commands_of_their_role_and_none_once_removed(site
     dirk.refused(3, "secret", "ls")
 
 
-def test_name_of_a_removed_service_stays_reserved_until_its_team_gives_it_up(
+def test_other_teams_cannot_reuse_the_name_of_a_removed_service_until_the_name_is_released(
     site: CommandLineSite,
 ) -> None:
     admin = site.admin

@@ -115,7 +115,7 @@ def is_running(user, command):
     return any(line.startswith(command) for line in lines)
 
 
-def test_dev_cluster_delivers_secrets_and_runs_on_change_commands_without_root(user):
+def test_dev_cluster_delivers_secrets_and_runs_reload_commands_without_root(user):
     script = """
 printf first | strongroom secret create db-password
 strongroom service create web --secret db-password
@@ -141,7 +141,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
 
 
 @pytest.mark.parametrize("account", [WITHOUT_ROOT, ()], ids=["ordinary", "caller"])
-def test_exec_with_restart_on_change_restarts_its_program_after_each_rotation(user, account):
+def test_restart_on_change_flag_restarts_the_application_after_each_rotation(user, account):
     script = """
 printf first | strongroom secret create KEY >&2
 strongroom service create web --secret KEY >&2
@@ -230,7 +230,7 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 
 @pytest.mark.needs_root
-def test_dev_cluster_isolates_services_only_if_their_tmpfs_cannot_be_swapped(user):
+def test_dev_cluster_runs_without_service_isolation_if_secrets_could_be_swapped_to_disk(user):
     """To isolate services, `strongroom dev` needs a tmpfs for each that is never swapped to disk.
 
     The test imitates a kernel without the `noswap` mount option. With swap on, `dev` must warn that
@@ -327,7 +327,7 @@ def test_command_under_dev_receives_signals_and_obeys_job_control(user, through_
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("is_isolated", [False, True])
-def test_exec_finds_programs_on_the_callers_path_and_warns_of_inaccessible_ones(user, is_isolated):
+def test_agent_exec_runs_the_first_accessible_executable_on_the_search_path(user, is_isolated):
     with reachable_directory() as base:
         script = f"""{CREATE}
 cd {base}; mkdir -m 755 open; mkdir -m 700 closed

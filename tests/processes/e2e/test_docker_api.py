@@ -40,7 +40,7 @@ def list_objects(cluster, path, credential=None, **filters):
     return cluster.call("GET", f"{path}{mark}filters={query}", credential=credential)
 
 
-def test_service_update_with_a_stale_version_is_refused(cluster):
+def test_service_update_based_on_an_outdated_service_version_is_refused(cluster):
     service = cluster.ok("GET", "/services/web")
     service["Spec"]["Labels"]["a"] = "1"
     assert update_service(cluster, service).status == 200
@@ -132,7 +132,7 @@ def test_secret_or_config_can_be_removed_once_no_service_uses_it(cluster, red, k
     cluster.ok("DELETE", f"/services/{name}")
 
 
-def test_relabelling_through_docker_api_keeps_limits_on_which_nodes_get_a_secret(cluster):
+def test_changing_labels_through_the_docker_api_keeps_placement_restrictions(cluster):
     node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
     cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
     cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")

@@ -79,7 +79,7 @@ def test_failed_manager_join_leaves_cluster_writable_and_can_be_retried(fault, l
         assert cluster.call("GET", "/v1/secrets/after", managers=[manager]).status == 200
 
 
-def test_manager_finishes_joining_if_the_cli_disconnects_after_its_promotion_to_voter():
+def test_manager_finishes_joining_even_if_the_cli_disconnects_late_in_the_join():
     with running_cluster(1, 0, "etcd") as cluster:
         fault = "after_promotion(lambda: (print('promoted', flush=True), time.sleep(2)))"
         manager, body = add_manager(cluster, fault)

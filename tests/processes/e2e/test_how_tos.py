@@ -124,7 +124,7 @@ def test_every_documented_command_is_run_by_a_test() -> None:
     assert uncovered == []
 
 
-def test_tables_that_map_documented_commands_to_their_tests_have_no_stale_entries() -> None:
+def test_lists_of_documented_commands_refer_only_to_existing_commands_and_test_files() -> None:
     everything = [
         (path.stem, command)
         for path in PAGES.glob("*.md")

@@ -234,7 +234,7 @@ def test_reimport_suggests_detaching_secrets_that_the_env_file_no_longer_sets(cl
     assert set(fetch_sources_by_target(cluster, "aw")) == {"A", "aw-key"}
 
 
-def test_cleanup_command_suggested_by_reimport_keeps_a_manually_attached_secret(cluster, admin):
+def test_reimport_does_not_suggest_detaching_a_manually_attached_secret(cluster, admin):
     """When a variable has been deleted from an env file, importing the file again suggests a
     command that detaches the variable's secret from the service. That command must not detach a
     manually added secret that happens to have the variable's name.

@@ -115,7 +115,7 @@ def test_secret_reimported_as_a_template_keeps_its_file_mode_and_allowed_nodes(a
     assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
 
 
-def test_reimport_does_not_turn_a_manually_rotated_secret_into_a_template_by_default(app):
+def test_reimport_with_templates_flag_keeps_a_manually_rotated_value_by_default(app):
     """Otherwise `secret import --templates` would replace a value that the user set by hand with
     the outdated one from the env file. `--rotate` allows that replacement, unless the service uses
     a fixed version of the secret.
@@ -136,7 +136,7 @@ def test_reimport_does_not_turn_a_manually_rotated_secret_into_a_template_by_def
     assert app.read("URL") == "by hand"
 
 
-def test_reimport_does_not_change_the_variables_in_an_existing_template_by_default(app):
+def test_reimport_does_not_overwrite_an_existing_template_by_default(app):
     app.import_env(ENV, "--templates")
     app.rotate("db-password", "second")
     assert "run `" not in app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
@@ -161,7 +161,7 @@ def test_import_refuses_to_reuse_an_existing_template_that_has_different_content
 
 
 @pytest.mark.control("T-145", without="cluster/features/imports/service_files.py::is_same_config")
-def test_planted_template_steals_a_password_if_import_does_not_check_its_content(app, monkeypatch):
+def test_import_refuses_a_template_that_an_attacker_planted_to_steal_a_password(app, monkeypatch):
     assert "with other content" in import_beside_a_planted_config(app)
     monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
     app.import_env(ENV, "--templates")
@@ -207,7 +207,7 @@ def test_import_warns_only_if_a_value_is_ambiguous_or_contains_another_secret(
     assert output.count("strongroom:") == bool(warning), output
 
 
-def test_rollback_restores_the_old_secret_value_after_a_new_one_is_imported_twice(app):
+def test_secret_rollback_undoes_an_import_even_if_the_import_ran_twice(app):
     name = f"{app.name}_Token"  # an import would convert it
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)

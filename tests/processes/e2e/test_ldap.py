@@ -224,7 +224,7 @@ def test_deleting_a_user_from_ldap_revokes_their_access_and_closes_their_event_s
 
 
 @pytest.mark.threat("T-136")
-def test_backup_restore_suspends_ldap_sign_on_until_an_admin_reenables_it(site):
+def test_ldap_login_is_disabled_after_a_backup_restore_until_an_admin_enables_it(site):
     before, words = site.login("carol", "before"), site.login_words("carol")
     site.admin.ok("backup", "create", "ldap.backup")
     printed = site.restore("ldap.backup")

@@ -30,7 +30,7 @@ kill $!
 """
 
 
-def test_rotation_warns_of_locking_a_program_out_unless_it_uses_the_restart_on_change_flag(user):
+def test_rotation_warns_if_an_application_would_keep_using_the_revoked_password(user):
     with run_redis("user web on >first-password +ping") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'

@@ -78,7 +78,7 @@ def test_quorum_recovery_makes_the_surviving_manager_the_only_manager() -> None:
 
 
 @pytest.mark.threat("T-136")
-def test_quorum_recovery_can_suspend_nodes_and_operators_until_an_admin_approves_them() -> None:
+def test_quorum_recovery_can_block_nodes_and_operators_until_an_admin_approves_them() -> None:
     """The surviving manager may have been offline when someone's access was revoked, so recovering
     from its data could give that access back. With `--await-admission`, nodes and operators
     therefore have no access until an admin has approved them again.

@@ -127,7 +127,7 @@ def test_killing_all_managers_loses_no_secret_or_mounted_file(cluster: RunningCl
 
 # tests/servers/manager/test_lifecycle.py also covers SQLite, without processes.
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_init_can_be_repeated_after_the_manager_is_killed_during_it(engine: str) -> None:
+def test_init_interrupted_by_a_manager_crash_can_be_retried(engine: str) -> None:
     with empty_cluster(engine) as cluster:
         manager = cluster.add_manager()
         shell = CommandLine(cluster.base / "shell")

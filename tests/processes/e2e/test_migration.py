@@ -44,7 +44,9 @@ def _fetch_engine_kind(cluster: RunningCluster) -> str:
     return str(cluster.ok("GET", "/v1/status")["engine"]["kind"])
 
 
-def test_manager_killed_during_migration_loses_no_secret(cluster: RunningCluster) -> None:
+def test_killing_the_manager_during_migration_from_sqlite_to_etcd_loses_no_secret(
+    cluster: RunningCluster,
+):
     """The store is migrated from SQLite to etcd, and the manager is killed before, during and after
     the switch. The other steps are interrupted in tests/servers/manager/storage/test_migration.py.
     """
@@ -71,7 +73,7 @@ def test_manager_killed_during_migration_loses_no_secret(cluster: RunningCluster
     assert levels <= {"weak"}
 
 
-def test_agent_reconnects_and_managers_can_join_after_migration(cluster: RunningCluster) -> None:
+def test_managers_can_join_after_migration_from_sqlite_to_etcd(cluster: RunningCluster) -> None:
     (agent,) = cluster.agents
     cluster.rotate("db", b"two")
     assert agent.read("app", "db") == b"two"
@@ -86,7 +88,7 @@ def test_agent_reconnects_and_managers_can_join_after_migration(cluster: Running
     wait_until(lambda: agent.read("app", "db") == b"three", "another manager serves the agent")
 
 
-def test_migration_needs_no_unlock_and_no_agent_restart() -> None:
+def test_migration_from_sqlite_to_etcd_needs_no_unlock_and_no_agent_restart() -> None:
     with empty_cluster("sqlite") as cluster:
         cluster.manager_flags = ("--etcd", str(require_etcd()))
         cluster.initialise()

@@ -176,7 +176,7 @@ def test_cluster_recovers_after_managers_swap_or_change_addresses(site):
 
 
 @pytest.mark.long
-def test_node_awaiting_approval_after_a_restore_finds_the_manager_at_its_new_address(site):
+def test_node_can_reconnect_to_a_manager_restored_from_backup_at_a_new_address(site):
     first, node = site.add("m1", "10.0.0.1"), site.add("n1", "10.0.0.11")
     create_cluster(first, first.address, "sqlite", [node])
     first.ok("strongroom backup create backup && strongroom context rm default")

@@ -79,7 +79,7 @@ def ada(site, tmp_path):
     return shell
 
 
-def test_expired_operator_needs_only_one_token_to_enrol_again_after_a_root_ca_rotation(site, ada):
+def test_operator_with_an_expired_certificate_can_enrol_again_after_a_root_ca_rotation(site, ada):
     _, admin = site
     expired = open_contexts(ada).load("default")._replace(not_after=1.0)
     open_contexts(ada).save(expired)
@@ -110,7 +110,7 @@ def test_operator_who_missed_a_root_ca_rotation_is_shown_a_working_enrol_command
     ada.ok("secret", "ls", "--context", "new")
 
 
-def test_node_with_an_outdated_root_ca_and_manager_address_reconnects_using_a_trust_token(site):
+def test_node_that_missed_a_root_ca_rotation_can_reconnect_to_a_new_manager_address(site):
     cluster, admin = site
     (node,) = cluster.agents
     data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{find_free_ports(1)[0]}",)
@@ -130,7 +130,7 @@ def test_node_with_an_outdated_root_ca_and_manager_address_reconnects_using_a_tr
     assert (leaf.not_valid_after_utc - leaf.not_valid_before_utc - LEAF_BACKDATE).seconds == 20
 
 
-def test_ldap_user_gets_a_new_cli_context_after_a_root_ca_rotation(tmp_path):
+def test_ldap_user_can_log_in_again_after_a_root_ca_rotation(tmp_path):
     with empty_cluster() as cluster, running_slapd(tmp_path / "slapd") as server:
         cluster.initialise()
         admin, dan = open_admin_shell(cluster), CommandLine(tmp_path / "dan")

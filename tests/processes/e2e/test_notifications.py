@@ -76,7 +76,7 @@ def create(cluster):
         yield lambda *words: Application(cluster, stack, *words)
 
 
-def test_reload_signal_waits_for_a_program_to_install_its_handler_despite_an_agent_restart(create):
+def test_reload_signal_is_delayed_until_the_application_has_a_signal_handler(create):
     app = create("slow", "--on-change-signal", "USR1")
     reload = "trap 'echo $(cat /run/secrets/TOKEN)' USR1"
     app.start(f"mkfifo go; echo started; read line <go; {reload}; {IDLE}")
@@ -135,9 +135,7 @@ def test_agent_skips_certificate_renewal_at_startup_if_it_would_restart_a_contai
 
 
 @pytest.mark.parametrize(("way", "how"), [("signal", "USR1"), ("command", "/bin/false")])
-def test_warning_that_a_program_could_not_be_notified_clears_when_a_new_program_starts(
-    create, way, how
-):
+def test_failed_reload_warning_clears_when_the_application_is_restarted(create, way, how):
     app = create(way, f"--on-change-{way}", how)
     old = app.start("echo old; exec sleep 600")
     assert "a notification is outstanding" in app.rotate("two").stderr
@@ -213,7 +211,7 @@ def test_program_crashed_by_a_new_secret_value_restarts_after_the_value_is_rolle
     assert program.stop() == 0
 
 
-def test_rollout_paused_by_a_program_crash_finishes_once_the_program_keeps_running(create):
+def test_rollout_paused_by_an_application_crash_finishes_when_the_application_recovers(create):
     app = create("stopped")
     failing = app.start(f'[ "$TOKEN" = one ] || exit 3; {SERVER}', *RESTART)
     done = app.rotate("bad", "--format", "json")
@@ -244,7 +242,7 @@ def test_rotate_waits_until_the_program_has_restarted_with_or_without_a_canary_r
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
-def test_secret_rotate_warns_about_restarting_programs_and_programs_with_stale_environments(create):
+def test_secret_rotate_warns_about_each_application_that_still_uses_the_old_value(create):
     app = create("mixed", "--update-patience", "1s")
     stale = app.start(SERVER, "--secrets-as-env")
     app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)

@@ -121,7 +121,7 @@ def test_rotation_to_a_generated_value_keeps_one_request_id_through_all_steps(
     assert line["failed"] == []
 
 
-def test_node_logs_the_request_id_only_when_the_staged_rollout_reaches_that_node(
+def test_each_node_logs_the_request_id_of_a_rotation_when_the_rollout_reaches_the_node(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
     cluster.create_secret("held", b"first")

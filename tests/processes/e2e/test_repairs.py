@@ -76,7 +76,7 @@ def test_command_suggested_by_status_undoes_an_update_that_overfilled_the_tmpfs(
     assert cluster.agents[0].read("big", names[0]) == b"x" * 450_000
 
 
-def test_command_suggested_by_status_lets_a_second_manager_join_a_sqlite_cluster():
+def test_following_the_status_advice_lets_a_sqlite_cluster_add_managers():
     with empty_cluster("etcd") as cluster:  # its managers know where etcd is
         cluster.initialise(engine="sqlite")
         advice = Advice(open_admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])

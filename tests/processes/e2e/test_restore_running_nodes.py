@@ -21,7 +21,7 @@ def list_lost_secrets(admin: ReleaseShell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
 
 
-def test_node_keeps_secrets_missing_from_a_restored_backup_until_replaced_or_discarded() -> None:
+def test_node_keeps_secrets_that_are_missing_from_a_restored_backup() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -148,7 +148,7 @@ def test_outdated_secret_from_a_backup_is_not_delivered_to_a_node_without_admin_
         assert list_lost_secrets(admin) == {}
 
 
-def test_restored_cluster_revokes_a_database_role_created_after_the_backup_only_on_request():
+def test_restore_does_not_automatically_revoke_database_roles_created_after_the_backup():
     """A password rotation after the backup created a database role that the restored cluster has no
     record of. The restore may be only a drill, with the original cluster still using that role, so
     revoking it automatically could lock a live application out.

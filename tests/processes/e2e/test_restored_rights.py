@@ -16,7 +16,7 @@ RED_SECRET = ("secret", "inspect", "red-db")
 
 
 @pytest.mark.threat("T-136")
-def test_backup_restore_suspends_each_access_right_until_an_admin_reinstates_it(tmp_path):  # noqa: PLR0915  # one cluster
+def test_access_rights_restored_from_a_backup_are_inactive_until_an_admin_approves_them(tmp_path):  # noqa: PLR0915  # one cluster
     with rights_site(tmp_path) as site:
         shell = site.shell
 

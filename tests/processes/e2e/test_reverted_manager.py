@@ -18,7 +18,7 @@ def site(request):
         yield RevertScenario(cluster, open_admin_shell(cluster))
 
 
-def test_reverting_a_manager_to_a_disk_snapshot_preserves_node_files_and_operator_access(site):
+def test_nodes_keep_their_secrets_when_a_manager_is_restored_from_a_disk_snapshot(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     for number in range(30):
@@ -34,7 +34,7 @@ def test_reverting_a_manager_to_a_disk_snapshot_preserves_node_files_and_operato
 @pytest.mark.parametrize(
     "site", [(1, "sqlite"), pytest.param((3, "etcd"), marks=pytest.mark.long)], indirect=True
 )
-def test_offline_node_keeps_its_files_when_a_reverted_manager_reuses_a_version_number(site):
+def test_node_keeps_its_secret_if_a_restored_manager_has_a_conflicting_value_for_the_version(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -49,7 +49,7 @@ def test_offline_node_keeps_its_files_when_a_reverted_manager_reuses_a_version_n
     site.store_lost_secrets()
 
 
-def test_node_keeps_its_files_if_a_reverted_manager_does_not_know_its_renewed_certificate(site):
+def test_node_keeps_its_secrets_if_restoring_a_disk_snapshot_undoes_its_certificate_renewal(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -66,7 +66,7 @@ def test_node_keeps_its_files_if_a_reverted_manager_does_not_know_its_renewed_ce
     site.store_lost_secrets()
 
 
-def test_node_unknown_to_a_reverted_manager_warns_that_rejoining_deletes_its_files(site):
+def test_joining_a_node_again_warns_that_its_secret_files_will_be_deleted(site):
     snapshot = Snapshot(site.cluster)
     late = site.cluster.add_agent()
     site.type("secret create key -", b"only copy")

@@ -107,7 +107,7 @@ def test_failed_rollout_pauses_until_an_operator_rolls_it_back(
     assert len(list_recipients(cluster, 4)) == 1
 
 
-def test_unresponsive_node_pauses_the_rollout_until_it_is_resumed(
+def test_rollout_paused_by_an_unresponsive_node_can_be_resumed(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
     stopped = cluster.agents[1]

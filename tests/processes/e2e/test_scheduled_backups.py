@@ -12,7 +12,7 @@ def is_running(pid_file: Path) -> bool:
     return status.exists() and "State:\tZ" not in status.read_text()
 
 
-def test_backup_command_dies_with_its_manager_and_runs_again_after_restart() -> None:
+def test_backup_upload_interrupted_by_a_manager_crash_runs_again_after_restart() -> None:
     with empty_cluster() as cluster:
         directory, pid, copy = (cluster.base / name for name in ("backups", "pid", "copy"))
         directory.mkdir()

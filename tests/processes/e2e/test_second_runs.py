@@ -15,7 +15,7 @@ SCENES = [
 
 
 @pytest.mark.parametrize("scene", SCENES)
-def test_second_run_of_each_command_behaves_as_the_table_of_repeated_commands_specifies(scene):
+def test_repeating_a_cli_command_has_the_effect_declared_for_that_command(scene):
     with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is
         cluster.initialise(engine="sqlite")
         faults = run_scene(ObservedCluster(cluster, stack), ON_PROCESSES[scene])

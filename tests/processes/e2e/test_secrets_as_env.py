@@ -43,7 +43,7 @@ import A=second b=new
 
 
 @pytest.mark.needs_root
-def test_program_in_a_private_mount_namespace_runs_until_its_secrets_tmpfs_is_replaced(
+def test_agent_exec_detects_a_replaced_secrets_mount_from_a_private_mount_namespace(
     tmp_path,
 ):
     """`strongroom-agent exec` stops its program when the service's tmpfs is replaced. It must
@@ -76,7 +76,7 @@ run printenv A B C
 @pytest.mark.long
 @pytest.mark.threat("T-187")
 @pytest.mark.parametrize("rights", MODES[:2])
-def test_lease_expiry_stops_a_program_even_if_it_started_before_the_lease_was_configured(
+def test_secret_lease_added_to_a_running_application_stops_the_application_on_expiry(
     tmp_path, rights
 ):
     script = """

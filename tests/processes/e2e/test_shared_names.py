@@ -58,7 +58,7 @@ def test_team_cannot_read_or_change_another_teams_service_of_the_same_name(site)
     assert read_as("red").code == 3
 
 
-def test_removing_a_grant_warns_if_the_team_can_still_reach_a_secret_through_another_grant(site):
+def test_removing_a_grant_from_a_team_warns_if_the_team_still_has_access(site):
     admin, _ = site
     admin.ok("team", "update", "red", "--grant=env=prod:control", "--group=devs")
     admin.ok("secret", "create", "pay", "-lenv=prod", "-lteam=red", stdin=b"x")

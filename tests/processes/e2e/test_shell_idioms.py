@@ -180,7 +180,7 @@ def run(script, **variables):
 
 
 @pytest.mark.parametrize("name", IDIOMS)
-def test_shell_idiom_behaves_the_same_under_exec_except_as_documented(agent, name):
+def test_agent_exec_changes_the_behaviour_of_shell_scripts_only_as_documented(agent, name):
     script, result, differences = IDIOMS[name]
     expected = dict.fromkeys(("without exec", *MODES), result)
     expected |= {mode: other for modes, other in differences.items() for mode in modes}

@@ -94,7 +94,7 @@ def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
     site.admin.ok(*site.connection)
 
 
-def test_second_login_picks_up_changed_oidc_groups_and_needs_no_manager_address(
+def test_logging_in_again_picks_up_changed_oidc_groups(
     site: SignOnSite,
 ):
     bob, browser = site.open_shell("bob"), SignOnBrowser(site.provider)

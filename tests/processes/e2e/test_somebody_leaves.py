@@ -17,7 +17,7 @@ KEYS = ("first.key", "bob.key", "spare.key", "bob-recovery.key", "puppet-recover
 
 
 @pytest.mark.threat("T-137")
-def test_removed_admins_credentials_are_listed_and_revoked(tmp_path):  # noqa: PLR0915  # one cluster
+def test_credentials_created_by_a_removed_admin_can_be_listed_and_revoked(tmp_path):  # noqa: PLR0915  # one cluster
     with rights_site(tmp_path) as site:
         shell, cluster = site.shell, site.cluster
         site.add_operator("bob", "admin")

@@ -37,7 +37,7 @@ def test_service_that_locks_its_secret_files_does_not_block_delivery_to_another_
 
 
 @pytest.mark.threat("T-210")
-def test_secret_removed_from_a_service_is_erased_even_if_the_update_is_too_large_to_deliver(
+def test_secret_detached_from_a_service_is_erased_even_if_the_service_update_fails(
     cluster,
 ):
     (agent,) = cluster.agents

@@ -70,7 +70,7 @@ def test_submitting_a_form_twice_records_only_one_change_in_the_audit_log(
 
 
 @pytest.mark.threat("T-166")
-def test_stale_form_does_not_overwrite_a_concurrent_change(
+def test_web_form_does_not_overwrite_changes_made_after_the_form_was_opened(
     cluster: RunningCluster, admin: FormClient
 ) -> None:
     for name in ("a", "b", "c"):

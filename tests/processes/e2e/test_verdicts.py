@@ -122,7 +122,7 @@ def results(cluster):
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_command_that_changes_a_secret_or_service_reports_the_true_effect_on_the_program(
+def test_cli_correctly_reports_whether_an_application_works_after_a_rotation_or_update(
     results, row
 ):
     results[row].result()
@@ -136,7 +136,7 @@ def test_metrics_count_the_same_problems_that_status_reports(cluster):
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
 
 
-def test_retrying_a_service_update_fails_until_the_crashed_program_is_running_again(
+def test_retried_service_update_fails_while_the_application_is_still_down(
     cluster, request, tmp_path
 ):
     row, update = Row("update", "none", "unchecked"), CHANGES["update"]

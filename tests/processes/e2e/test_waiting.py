@@ -73,7 +73,7 @@ def test_timed_out_rotate_command_reports_the_unresponsive_node_and_does_not_rol
     )
 
 
-def test_service_create_times_out_if_no_node_matches_but_the_service_can_be_placed_later(
+def test_service_is_still_created_if_service_create_times_out_waiting_for_a_node(
     shell: CommandLine,
 ):
     error = shell.refused(

@@ -43,7 +43,7 @@ def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_2_0_has_no_unintended_command_failures(
+def test_compatibility_test_commands_succeed_on_release_0_2_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
     """The compatibility tests run one script of CLI commands on several releases, and compare the
@@ -63,7 +63,7 @@ def test_compatibility_script_for_0_2_0_has_no_unintended_command_failures(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_3_0_has_no_unintended_command_failures(
+def test_compatibility_test_commands_succeed_on_release_0_3_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V3, V3)
@@ -77,7 +77,7 @@ def test_compatibility_script_for_0_3_0_has_no_unintended_command_failures(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_4_0_has_no_unintended_command_failures(
+def test_compatibility_test_commands_succeed_on_release_0_4_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V4, V4)
@@ -88,7 +88,7 @@ def test_compatibility_script_for_0_4_0_has_no_unintended_command_failures(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_5_0_has_no_unintended_command_failures(
+def test_compatibility_test_commands_succeed_on_release_0_5_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V5, V5)
@@ -100,7 +100,7 @@ def test_compatibility_script_for_0_5_0_has_no_unintended_command_failures(
 
 
 @pytest.mark.long
-def test_compatibility_script_for_0_6_0_succeeds_and_its_output_includes_repair_advice(
+def test_compatibility_test_commands_succeed_on_release_0_6_0(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V6, V6)
@@ -108,7 +108,7 @@ def test_compatibility_script_for_0_6_0_succeeds_and_its_output_includes_repair_
     assert any('"repair"' in result.stdout for result in expected[-len(read_story(V6)) :])
 
 
-def test_compatibility_script_for_0_7_0_has_no_unintended_command_failures(
+def test_compatibility_test_commands_succeed_on_release_0_7_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
     _, expected = filled_cluster(V7, V7)

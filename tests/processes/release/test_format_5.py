@@ -17,7 +17,9 @@ def list_lockouts(site):
 
 
 @pytest.mark.parametrize(("writer", "reader"), pair_with_current([V5, V6, V7]), ids=str)
-def test_warning_about_revoking_a_password_in_use_survives_upgrade_and_downgrade(writer, reader):
+def test_warning_that_rotation_will_lock_out_an_application_survives_upgrade_and_downgrade(
+    writer, reader
+):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()
         earlier = reader if writer is NEW else writer

@@ -12,9 +12,13 @@ pytestmark = [
 ]
 
 
-def test_upgraded_or_downgraded_manager_remembers_when_older_long_lived_certificates_expire(
+def test_recorded_expiry_time_of_service_certificates_survives_upgrade_and_downgrade(
     writer, reader
 ):
+    """After the certificate lifetime is reduced, certificates issued earlier stay valid.
+
+    The manager records when the last of them expires.
+    """
     reduce = ("ca", "update", "--service-ttl", "10m")
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, V7, V7)

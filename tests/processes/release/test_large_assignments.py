@@ -18,7 +18,7 @@ def add_bystander(site: ReleaseCluster) -> None:
 
 
 @pytest.mark.long
-def test_agent_0_2_0_gets_all_its_secret_files_even_if_their_list_exceeds_one_message() -> None:
+def test_agent_0_2_0_can_receive_more_secret_files_than_fit_in_one_message() -> None:
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V2)

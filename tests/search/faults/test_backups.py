@@ -73,7 +73,7 @@ def test_checker_reports_secret_files_that_change_after_a_restore_without_admin_
     assert "no file, and had a value that the backup lacks" in fault
 
 
-def test_checker_reports_an_incorrect_list_of_secret_versions_lost_in_a_backup_restore():
+def test_checker_reports_errors_in_the_list_of_secret_versions_missing_from_a_backup():
     def faults(*versions):
         held = [{"node": "n1", "version": version, "services": ["v0"]} for version in versions]
         rows = [{"secret": "s0", "held": held}]

@@ -59,7 +59,7 @@ def test_observer_reports_valid_certificate_replaced_by_expired_certificate(tmp_
         assert len(observer.faults) == faults
 
 
-def test_missing_certificate_is_reported_only_on_a_node_that_always_runs_the_service(
+def test_observer_reports_a_certificate_that_disappears_from_a_node_running_the_service(
     tmp_path: Path,
 ):
     """A certificate does not count as missing before its first delivery."""

@@ -52,7 +52,7 @@ def test_concurrent_rotations_are_ordered_by_their_version_numbers() -> None:
     assert not is_linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="y")])
 
 
-def test_write_repeating_the_current_value_may_be_linearized_after_a_concurrent_write() -> None:
+def test_history_that_writes_the_same_value_twice_can_be_linearizable() -> None:
     again = op(2, "assign", 2, 9, "a")
     history = [op(1, "assign", 0, 1, "a"), again, op(3, "assign", 3, 4, "b")]
     assert is_linearizable([*history, op(4, "read", 5, 6, result=0, value="a")])
@@ -137,7 +137,7 @@ def test_read_after_rollback_must_return_the_previous_value() -> None:
     assert not is_linearizable([*history, op(4, "read", 6, 7, result=3, value="b")])
 
 
-def test_shrinking_a_non_linearizable_history_keeps_the_stale_read_and_drops_other_reads() -> None:
+def test_shrinking_a_non_linearizable_history_drops_the_irrelevant_reads() -> None:
     chain = [CREATED, *(op(n, "rotate", n * 2, n * 2 + 1, f"v{n}", n) for n in range(2, 40))]
     reads = [
         op(100 + n, "read", n * 2 + 1.2, n * 2 + 1.4, result=n, value=f"v{n}") for n in range(2, 40)
@@ -218,7 +218,7 @@ def test_linearizability_checker_agrees_with_brute_force(examples: int) -> None:
 A, B = (("k1", "x"),), (("k2", "y"),)
 
 
-def test_watch_check_accepts_watches_that_received_the_same_changes() -> None:
+def test_checker_accepts_etcd_watches_that_received_the_same_changes() -> None:
     whole = WatchLog("m1", [(1, A), (2, B), (5, A)])
     assert check_watches([whole, WatchLog("m2", [(2, B), (5, A)])]) == []
 
@@ -232,7 +232,7 @@ def test_watch_check_accepts_watches_that_received_the_same_changes() -> None:
         ([(1, A), (2, A), (5, A)], "differently"),
     ],
 )
-def test_watch_check_reports_missing_repeated_reordered_or_altered_revision(
+def test_checker_reports_an_etcd_watch_that_skips_repeats_reorders_or_alters_a_change(
     batches: list[tuple[int, tuple[tuple[str, str], ...]]], word: str
 ) -> None:
     faults = check_watches([WatchLog("m1", [(1, A), (2, B), (5, A)]), WatchLog("m2", batches)])

@@ -44,13 +44,13 @@ def test_file_check_accepts_versions_delivered_in_rotation_order() -> None:
         (["x"], "a value of s1"),
     ],
 )
-def test_checker_reports_a_secret_file_that_is_missing_corrupt_stale_or_of_another_secret(
+def test_checker_reports_a_secret_file_that_is_missing_or_has_the_wrong_content(
     marks: list[str], word: str
 ):
     assert any(word in fault for fault in check_marks(*marks))
 
 
-def test_file_check_reports_a_delivered_version_that_has_no_delivery_record() -> None:
+def test_checker_reports_a_secret_file_whose_delivery_was_never_recorded() -> None:
     sights = [FileChange(1.0, "n1", "v0", "s0", "b")]
     faults = list(check_files(sights, VALUES, RECEIPTS[:1], {"id": "v0"}, (), None))
     assert faults == ["n1 v0/s0 at 1.00: version 2 of s0 has no receipt"]
@@ -101,13 +101,13 @@ def test_delivery_check_accepts_snapshot_followed_by_matching_delta() -> None:
         ([HELLO, {**SNAPSHOT, "files": [["id", "secret", 2]]}], "has no receipt"),
     ],
 )
-def test_delivery_check_reports_stale_out_of_order_or_incomplete_message(
+def test_checker_reports_an_outdated_reordered_or_incomplete_message_to_a_node(
     messages: list[dict[str, Any]], word: str
 ):
     assert any(word in fault for fault in check_messages(*messages))
 
 
-def test_snapshot_requested_by_a_node_must_include_all_previously_acknowledged_writes() -> None:
+def test_checker_reports_outdated_data_sent_to_a_node_that_asked_to_resync() -> None:
     again = {**HELLO, "kind": "resync", "at": 13.0}
     stale = {**SNAPSHOT, "at": 14.0}
     assert check_messages(HELLO, SNAPSHOT, again, stale, end=7.0) == []
@@ -116,7 +116,7 @@ def test_snapshot_requested_by_a_node_must_include_all_previously_acknowledged_w
     assert faults == ["session 1 at 14.00: revision 8, but 9 was acknowledged before"]
 
 
-def test_snapshot_sent_to_a_node_may_omit_a_write_acknowledged_after_the_node_connected() -> None:
+def test_initial_sync_of_a_node_may_omit_changes_made_after_the_node_connected() -> None:
     assert check_messages(HELLO, {**SNAPSHOT, "revision": 8}, end=6.0) == []
 
 

@@ -28,18 +28,18 @@ def check_events(events: Sequence[Event]) -> list[str]:
     return list(check_duties(events, NAMES))
 
 
-def test_checker_accepts_background_job_writes_by_the_elected_manager() -> None:
+def test_checker_accepts_background_jobs_run_by_the_elected_manager() -> None:
     events = [elect(1, "i1"), run_duty(2, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i2")]
     assert check_events(events) == []
     assert count_elections(events) == 2
 
 
-def test_checker_reports_a_background_job_write_by_a_formerly_elected_manager() -> None:
+def test_checker_reports_a_manager_that_runs_background_jobs_after_losing_leadership() -> None:
     (fault,) = check_events([elect(1, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i1")])
     assert "m1 did rollout.update, and m2 held the duty" in fault
 
 
-def test_checker_reports_a_background_job_write_while_no_manager_is_elected() -> None:
+def test_checker_reports_a_background_job_that_runs_while_no_manager_is_elected() -> None:
     (fault,) = check_events(
         [elect(1, "i1"), elect(3, ""), run_duty(4, "i1"), elect(5, "i1"), run_duty(6, "i1")]
     )

@@ -84,7 +84,7 @@ def test_next_seed_is_tried_if_first_seed_does_not_find_the_planted_bug() -> Non
     assert "--seed 2" in result.options
 
 
-def test_baseline_without_planted_bugs_is_run_only_once_and_only_after_a_failure() -> None:
+def test_bug_free_baseline_is_run_once_for_all_planted_bugs() -> None:
     names = ("one", "two", "three")
     ends = {(name, FIRST): PROMISE for name in names} | {
         ("", FIRST): PASSES,

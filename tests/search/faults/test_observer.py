@@ -85,9 +85,7 @@ def test_reading_a_missing_file_returns_none(published: SecretFiles) -> None:
 
 
 @pytest.mark.parametrize("lost", ["key", "."], ids=["file", "directory"])
-def test_observer_detects_a_brief_file_removal_between_polls_but_ignores_an_atomic_rename(
-    tmp_path, lost
-):
+def test_observer_detects_a_secret_file_that_briefly_disappears_between_polls(tmp_path, lost):
     agent = AgentProcess("n1", tmp_path, {})
     mount = agent.mount("web")
     observer = Observer([agent], [("web", "key")])

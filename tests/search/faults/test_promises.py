@@ -133,7 +133,7 @@ def test_checker_reports_a_delivery_to_an_evicted_node() -> None:
     assert "to a node that is evicted" in fault
 
 
-def test_checker_accepts_a_delivery_recorded_in_the_same_transaction_as_the_nodes_eviction():
+def test_checker_accepts_a_delivery_to_a_node_that_is_evicted_in_the_same_transaction():
     gone = {"id": "n1", "name": "n1", "revoked_at": 9.0}
     merged: Event = (6, 0.0, [("receipt", "x", receipt(1)), ("node", "n1", gone)])
     assert check_events(merged) == []
@@ -151,12 +151,12 @@ def test_checker_accepts_a_delivery_recorded_in_the_same_transaction_as_the_node
         (secret(version(1, "active", 1), version(2, "primary") | {"created_at": 9.0}), "another"),
     ],
 )
-def test_secret_with_inconsistent_versions_is_reported(body: Body, word: str) -> None:
+def test_checker_reports_a_secret_with_an_invalid_version_history(body: Body, word: str) -> None:
     faults = check_events(HELD, at(6, "secret", "s", body))
     assert any(word in fault for fault in faults), faults
 
 
-def test_reactivation_of_a_retired_version_is_reported() -> None:
+def test_checker_reports_a_withdrawn_secret_version_that_becomes_active_again() -> None:
     retired = secret(version(1, "retired", 1), version(2, "primary"))
     (fault,) = check_events(HELD, at(6, "secret", "s", retired), at(7, "secret", "s", ROTATED))
     assert "was retired and is active again" in fault
@@ -173,7 +173,7 @@ def test_checker_reports_a_rollback_after_which_the_failed_version_is_still_curr
 EXPOSED = secret(version(1, "active", 1) | {"exposed_at": 5.0}, version(2, "primary"))
 
 
-def test_checker_reports_an_automatic_rollback_to_a_secret_version_known_to_an_evicted_node():
+def test_checker_reports_an_automatic_rollback_to_a_compromised_secret_version():
     marked = at(6, "secret", "s", EXPOSED)
     back = secret(version(1, "primary") | {"exposed_at": 5.0}, version(2, "retired", 2))
 
@@ -187,7 +187,7 @@ def test_checker_reports_an_automatic_rollback_to_a_secret_version_known_to_an_e
     assert "returns by itself to version 1" in fault
 
 
-def test_checker_reports_a_rollout_that_refuses_to_roll_back_to_an_uncompromised_version():
+def test_checker_reports_a_rollout_that_wrongly_treats_the_previous_version_as_compromised():
     reason = "that would return to a version that an evicted node had"
     paused = at(7, "rollout", "r", rollout("paused", reason=reason))
     assert check_events(HELD, at(6, "secret", "s", EXPOSED), paused) == []
@@ -195,13 +195,13 @@ def test_checker_reports_a_rollout_that_refuses_to_roll_back_to_an_uncompromised
     assert "no evicted node had version 1" in fault
 
 
-def test_rolled_back_rollout_with_a_task_on_the_new_version_is_reported() -> None:
+def test_checker_reports_a_rollback_that_leaves_a_task_on_the_new_secret_version() -> None:
     left = rollout("rolled_back", targets=[target("n1", 1.0, "released")], finished_at=9.0)
     faults = check_events(HELD, at(6, "rollout", "r", left))
     assert any("1 tasks are not back" in fault for fault in faults)
 
 
-def test_rollout_to_more_tasks_before_the_canary_passes_is_reported() -> None:
+def test_checker_reports_a_rollout_that_continues_before_the_canary_is_healthy() -> None:
     both = rollout(targets=[target("n1", 1.0, "released"), target("n2", 1.0, "released")])
     (fault,) = check_events(HELD, at(6, "rollout", "r", AT_CANARY), at(7, "rollout", "r", both))
     assert "2 tasks have db/2 before a canary passed" in fault
@@ -271,9 +271,10 @@ def test_checker_reports_a_node_that_was_sent_other_secret_versions_than_it_was_
         ("snapshot", None, [1], "1 files are missing"),
     ],
 )
-def test_delta_may_list_an_old_secret_version_only_until_the_new_one_has_a_delivery_record(
+def test_checker_reports_an_update_that_sends_a_node_an_outdated_secret_version(
     kind: str, issued: Body | None, versions: list[int], word: str
 ) -> None:
+    """An incremental update may list the old version until the new one is recorded as sent."""
     every = [
         *INITIAL_EVENTS,
         at(4, "receipt", "a", receipt(1, "n2")),
@@ -295,7 +296,7 @@ def test_reference_model_predicts_the_sequence_of_versions_in_each_secret_file()
     assert timeline.versions("n2", "web", "db.previous") == [("db", 1)]
 
 
-def test_checker_requires_valid_secrets_sent_to_an_evicted_node_to_be_flagged_compromised() -> None:
+def test_checker_requires_secrets_known_to_an_evicted_node_to_be_flagged_as_compromised() -> None:
     store: dict[str, Any] = {"evicted": ["n2"], "secret_names": {}, "unmarked": [["s", 2]]}
     assert list(check_exposure_marks(store, [("s", 2, "n1"), ("s", 1, "n2")])) == []
     assert len(list(check_exposure_marks(store, [("s", 2, "n2")]))) == 1

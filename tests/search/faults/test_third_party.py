@@ -88,7 +88,7 @@ def test_checker_accepts_credentials_that_were_valid_when_sent_to_a_node() -> No
     assert list(check_credentials(CALLS, issued, [(2, 1.5)])) == []
 
 
-def test_checker_reports_a_credential_sent_to_a_node_after_it_was_revoked() -> None:
+def test_checker_reports_a_revoked_credential_that_is_sent_to_a_node() -> None:
     (fault,) = check_credentials(CALLS, [Issued(6, 7, OLD)], [])
     assert "was accepted at no moment" in fault
 

@@ -34,7 +34,7 @@ def test_continuous_memory_growth_of_manager_is_reported_as_leak() -> None:
     assert "the manager's memory grew" in fault
 
 
-def test_manager_memory_growth_is_not_a_leak_if_records_of_secret_deliveries_explain_it() -> None:
+def test_memory_used_for_records_of_secret_deliveries_is_not_reported_as_a_leak() -> None:
     taken = build_samples(*range(100_000, 190_000, 10_000))
     between = [(earlier.at_s + later.at_s) / 2 for earlier, later in pairwise(taken)]
     explained = [RotationTiming(at_s, "db", 1, 5_000, 1.0, 1.0, 0.1, 0.1) for at_s in between]
@@ -62,7 +62,7 @@ def test_late_rotation_is_reported_with_secret_version_and_delay() -> None:
     assert "6.00 s" in fault
 
 
-def test_agent_delay_excludes_time_spent_waiting_for_earlier_rollout_groups() -> None:
+def test_measured_delivery_delay_excludes_the_time_a_node_waits_for_its_turn_in_a_rollout() -> None:
     acked = {"first": 12.0, "second": 19.0}
     assert compute_delay_s(acked, {"first": 9.5, "second": 16.0}, 9.0) == 3.0
     assert compute_delay_s(acked, {"first": 2.0, "second": 16.0}, 9.0) == 3.0

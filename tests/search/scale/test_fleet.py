@@ -77,7 +77,7 @@ def test_connection_uses_source_address_set_by_its_asyncio_task() -> None:
         assert runner.run(seen()) == [address_of(0), "127.0.0.1", address_of(70_000)]
 
 
-def test_version_log_keeps_timestamps_when_same_version_is_written_again() -> None:
+def test_simulated_agent_records_only_the_first_delivery_time_of_a_secret_version() -> None:
     witness = VersionLog()
     witness.record_write({"a": 1, "b": 1})
     first = witness.held["a"].written_s
@@ -115,7 +115,7 @@ def test_rotation_reaches_every_simulated_agent_and_each_latency_is_measured(
     assert all(fleet.read(name, SERVICE) == {SECRET: b"second"} for name in fleet.names)
 
 
-def test_timeout_of_wait_applied_reports_which_agent_lacks_the_secret_version(
+def test_delivery_timeout_error_says_which_simulated_agent_lacks_the_secret(
     fleet: SimulatedFleet,
 ):
     with pytest.raises(AssertionError, match=fleet.names[0]):

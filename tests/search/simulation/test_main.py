@@ -20,9 +20,7 @@ def test_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
     assert runs[0] == runs[1]
 
 
-def test_recheck_of_a_saved_simulation_passes_once_the_failing_check_is_disabled(
-    tmp_path, monkeypatch, capsys
-):
+def test_saved_simulation_can_be_judged_again_with_changed_checks(tmp_path, monkeypatch, capsys):
     command = [sys.executable, "-m", "tests.search.simulation", "--output", tmp_path]
     command += ["--plant", "last-member-stays", "--replay", "toggle_member", "--patience", "2"]
     assert subprocess.run(command, cwd=ROOT, check=False).returncode == 1

@@ -32,7 +32,7 @@ def isolate_node(model, node, seen):
         (61, {"findings": M1_DOWN}, set()),
     ],
 )
-def test_misbehaviour_of_partitioned_manager_is_a_violation_only_after_a_time_limit(
+def test_model_allows_a_manager_limited_time_to_react_to_a_network_partition(
     model, at_s, seen, expected
 ):
     model.outages.managers["m1"] = Fault("cut", 0.0)

@@ -103,7 +103,7 @@ def test_status_must_report_that_revoking_an_old_password_was_postponed(rotated,
     }
 
 
-def test_status_must_report_a_manually_added_redis_password_that_outlives_a_rotation(rotated):
+def test_status_must_warn_if_redis_accepts_a_password_that_strongroom_does_not_manage(rotated):
     rotated.secrets["db"].add_unmanaged("extra")
     assert find_kinds(rotated, after_rotation(logins=["first-db", "second", "extra"])) == set()
     retired = after_rotation(2 * HOUR, logins=["second", "extra"])
@@ -120,9 +120,10 @@ def test_queued_rotation_must_start_when_overlap_period_of_previous_rotation_end
     }
 
 
-def test_due_rotation_must_start_or_be_reported_overdue_even_if_old_password_is_still_valid(
+def test_due_rotation_must_start_or_be_reported_as_overdue(
     rotated,
 ):
+    """A rotation can be due while the password replaced by the last rotation is still valid."""
     overdue = after_rotation(HOUR / 2, report={"next_at": 1.0})
     assert find_kinds(rotated, overdue) == {"rotation-not-started"}
     rotated.redis_runs = False
@@ -160,7 +161,7 @@ def test_status_must_report_a_service_that_is_pinned_to_a_compromised_secret_ver
     assert find_kinds(rotated, replace(revoked, findings=(finding,))) == set()
 
 
-def test_previous_secret_version_is_1_after_rollback_from_version_3_to_version_2(model):
+def test_model_does_not_choose_an_undone_secret_version_as_the_next_rollback_target(model):
     secret = model.secrets["api-key"]
     for number in (2, 3):
         secret.set_by_hand(number, f"typed-{number}", None, 0.0, 0.0)
@@ -191,9 +192,10 @@ def test_model_derives_permissions_from_grants_and_team_membership(model):
 
 
 @pytest.mark.parametrize(("seen_at", "valid_until"), [(3 * HOUR, 4 * HOUR), (2 * HOUR, 6 * HOUR)])
-def test_model_of_restored_cluster_starts_password_grace_period_when_rotation_is_seen_due(
+def test_model_predicts_when_a_replaced_password_expires_in_a_restored_cluster(
     model, seen_at, valid_until
 ):
+    """The overlap period counts from the time at which the rotation was seen to be due."""
     model.recovery = Recovery({}, set(), set(), {})
     lost = {"lost": frozenset({("n1", "web", "api-key", 2)})}
     model = model.follow(observe(seen_at, **lost))

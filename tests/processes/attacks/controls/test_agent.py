@@ -245,7 +245,7 @@ async def test_world_writable_rotation_hook_is_not_run(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-57", without="agent/programs/commands/service_command.py::ServiceCommands")
-async def test_command_of_removed_service_does_not_run_in_new_service_of_same_name(
+async def test_command_queued_for_a_removed_service_cannot_run_in_a_new_service_of_the_same_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A service's command may still be waiting to run when the service is removed. If the agent

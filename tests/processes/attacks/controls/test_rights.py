@@ -175,7 +175,7 @@ async def test_manager_without_quorum_sends_no_secret_to_evicted_node(
 
 
 @pytest.mark.control("T-39", without="cluster/dispatcher/assignments.py::resolve")
-async def test_retired_secret_version_is_not_assigned_to_nodes(
+async def test_old_secret_version_is_not_delivered_after_the_rotation_overlap_ends(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await rotate_with_overlap(lab)

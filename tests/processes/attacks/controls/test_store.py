@@ -134,7 +134,7 @@ async def replay_evicted_node(stores: StoreFixture, boot: str) -> SealedStore:
 
 
 @pytest.mark.control("T-04", without="cluster/store/history.py::History")
-async def test_writing_back_an_old_node_record_does_not_undo_the_nodes_eviction(
+async def test_replaying_an_old_store_record_cannot_undo_a_node_eviction(
     stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(IntegrityError):
