@@ -123,7 +123,7 @@ async def test_default_overlap_period_ends_early_when_the_old_version_expires(la
     assert get_version_states(lab)[1] == "retired"
 
 
-async def test_previous_version_stays_active_by_default_while_a_service_mounts_it(
+async def test_previous_secret_version_stays_valid_by_default_while_a_service_asks_for_it(
     lab: ControlLab,
 ):
     await lab.create_secret("db", b"1")

@@ -83,7 +83,7 @@ async def test_manually_requested_rotation_runs_while_a_scheduled_one_waits_for_
     assert rotating.secret.primary.number == 2
 
 
-async def test_old_password_is_still_revoked_while_a_scheduled_rotation_waits_for_a_node(
+async def test_postponing_a_scheduled_rotation_does_not_postpone_revoking_an_old_password(
     rotating: RotationLab,
 ):
     await rotate_with_overlap(rotating)
@@ -100,7 +100,7 @@ async def run_failing_rotation(rotating: RotationLab) -> float:
     return rotating.secret.schedule.next_at - rotating.control.clock.now_s()
 
 
-async def test_failed_rotation_is_retried_early_unless_five_passwords_await_revocation(
+async def test_failed_rotation_is_retried_within_an_hour_until_unrevoked_passwords_pile_up(
     rotating: RotationLab,
 ):
     rotating.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
@@ -133,7 +133,7 @@ async def test_failed_manual_rotation_is_not_retried_ahead_of_schedule(rotating:
     assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
-async def test_retry_delay_does_not_exceed_a_short_rotation_interval(rotating: RotationLab) -> None:
+async def test_failed_rotation_is_retried_within_one_rotation_interval(rotating: RotationLab):
     draft = ScheduleDraft(every_s=HOUR_S / 4)
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", draft)
     rotating.party.refuses.add(HookAction.PREPARE)

@@ -76,7 +76,7 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     assert await is_accepted_afterwards()
 
 
-async def test_overlap_period_of_an_old_password_ends_before_another_password_is_added(
+async def test_urgent_rotation_revokes_the_previous_password_before_adding_a_new_password(
     rotating: RotationLab,
 ):
     """An external system may allow only two passwords per account. If the previous password is
@@ -122,7 +122,7 @@ async def test_urgent_rotation_supersedes_a_paused_rollout(
     assert rollout.policy.on_failure is FailureAction.CONTINUE
 
 
-async def test_urgent_rotation_requested_during_a_hook_call_does_not_repeat_that_call(
+async def test_making_a_running_rotation_urgent_does_not_repeat_any_hook_call(
     rotating: RotationLab,
 ):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
@@ -170,7 +170,7 @@ async def test_rotation_request_with_a_different_value_generator_is_queued_separ
     assert len(rotating.value()) == 64
 
 
-async def test_later_request_does_not_add_an_overlap_period_to_an_urgent_rotation(
+async def test_urgent_rotation_stays_urgent_when_an_ordinary_rotation_is_also_requested(
     rotating: RotationLab,
 ):
     await rotate_with_overlap(rotating)
@@ -201,7 +201,7 @@ async def test_scheduled_rotation_is_not_blocked_by_overlap_periods_of_other_sec
     assert rotating.secret.primary.number == 2
 
 
-async def test_long_overlap_period_neither_delays_a_scheduled_rotation_nor_is_cut_short_by_it(
+async def test_old_password_keeps_its_full_overlap_period_across_the_next_scheduled_rotation(
     rotating: RotationLab,
 ) -> None:
     await rotating.start(overlap_s=1.5 * EVERY_S)

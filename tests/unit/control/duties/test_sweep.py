@@ -38,13 +38,15 @@ def count_overdue(lab: ControlLab) -> int:
     return len(overdue(lab.view, lab.clock.now_s(), 0.0))
 
 
-async def test_periodic_cleanup_keeps_records_that_have_not_expired(lab: ControlLab) -> None:
+async def test_periodic_deletion_of_old_records_keeps_records_that_have_not_expired(
+    lab: ControlLab,
+):
     await lab.join("n1")
     await lab.create_token()
     assert count_overdue(lab) == 0
 
 
-async def test_periodic_cleanup_deletes_cached_join_responses_after_an_hour(
+async def test_cached_join_responses_are_deleted_after_an_hour(
     lab: ControlLab,
 ):
     node_id = await lab.join("n1")
@@ -64,7 +66,7 @@ async def test_periodic_cleanup_deletes_cached_join_responses_after_an_hour(
     assert operator.record.serials
 
 
-async def test_periodic_cleanup_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab):
+async def test_statuses_of_removed_tasks_and_nodes_are_deleted_periodically(lab: ControlLab):
     node_id = await lab.join("n1")
     await lab.create_service("web")
     duty = lab.duty()
@@ -80,7 +82,7 @@ async def test_periodic_cleanup_deletes_statuses_of_removed_tasks_and_nodes(lab:
     assert len(lab.view.nodes) == 0
 
 
-async def test_large_periodic_cleanup_is_split_over_several_transactions(lab: ControlLab) -> None:
+async def test_deleting_many_expired_records_is_split_over_several_transactions(lab: ControlLab):
     for _ in range(STEPS_PER_WRITE + 5):
         await lab.create_token()
     lab.clock.advance(timedelta(hours=2))
@@ -106,7 +108,7 @@ def build_request_record(number: int, expires_at: float) -> RequestRecord:
     )
 
 
-async def test_periodic_cleanup_continues_until_no_expired_record_is_left(lab: ControlLab) -> None:
+async def test_deletion_of_expired_records_continues_until_none_is_left(lab: ControlLab) -> None:
     count = 5 * STEPS_PER_WRITE + 7
     for start in range(0, count, 100):
         numbers = range(start, min(start + 100, count))
@@ -147,7 +149,7 @@ async def test_clock_jump_does_not_expire_request_ids_early(lab: ControlLab, jum
     assert len(lab.view.requests) == 0
 
 
-def test_cleanup_deletes_the_oldest_request_records_when_there_are_too_many() -> None:
+def test_oldest_request_ids_are_forgotten_when_too_many_are_stored() -> None:
     view = View(str.encode)
     for number in range(MAX_REQUESTS + 3):
         view.put(Stored(build_request_record(number, 1_000.0 + number), 1, 1))
@@ -242,7 +244,7 @@ async def test_expiry_warning_is_audited_only_once_even_if_the_leader_changes(
     assert another.details == ["db/1 expired", "db/1 expiring"]
 
 
-async def test_overdue_retirement_of_a_secret_version_is_scheduled_immediately(
+async def test_old_secret_version_past_its_overlap_period_is_due_for_deactivation_at_once(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
     await lab.create_secret("db")
@@ -252,7 +254,7 @@ async def test_overdue_retirement_of_a_secret_version_is_scheduled_immediately(
     assert runner.retirement.next_look_s() == 0.0
 
 
-async def test_retirement_of_many_secrets_is_written_in_batches(
+async def test_old_versions_of_many_secrets_are_deactivated_in_batches(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
     count = SECRETS_PER_WRITE + 1
@@ -263,7 +265,9 @@ async def test_retirement_of_many_secrets_is_written_in_batches(
     assert [len(detail.split(", ")) for detail in runner.details] == [SECRETS_PER_WRITE, 1]
 
 
-async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: RetirementRunner):
+async def test_deactivating_an_old_secret_version_is_retried_if_the_store_was_unavailable(
+    lab: ControlLab, runner: RetirementRunner
+):
     await lab.create_secret("db")
     await runner.rotate("db")
     runner.fails = True
@@ -275,7 +279,7 @@ async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: Retir
     assert runner.details == ["db/1 retired"]
 
 
-async def test_status_changes_do_not_wake_the_job_that_retires_secret_versions(
+async def test_node_and_task_status_updates_trigger_no_scan_for_old_secret_versions(
     lab: ControlLab, runner: RetirementRunner
 ):
     await lab.create_secret("db")

@@ -180,7 +180,7 @@ async def test_secret_operations_cannot_access_a_config(lab: ControlLab) -> None
 
 
 @pytest.mark.threat("T-53")
-async def test_secret_and_config_references_resolve_only_to_their_own_kind(lab: ControlLab) -> None:
+async def test_service_cannot_attach_a_secret_as_a_config_or_a_config_as_a_secret(lab: ControlLab):
     await lab.create_secret("db", CANARY)
     await create_config(lab, "plain")
     for reference, missing in (

@@ -75,7 +75,7 @@ async def test_drop_rollback_flag_is_refused_if_it_affects_too_many_services(lab
 
 
 @pytest.mark.threat("T-188")
-async def test_drop_rollback_flag_neither_changes_nor_reveals_another_teams_service(lab):
+async def test_deployer_cannot_remove_a_secret_that_another_team_needs_for_a_service_rollback(lab):
     await lab.create_secret("db", **RED)
     await attach_and_detach(lab, "blues", {"team": "blue"})
     shown = lab.secrets.inspect(DEPLOYER, "db")
@@ -90,7 +90,7 @@ async def test_drop_rollback_flag_neither_changes_nor_reveals_another_teams_serv
 
 
 @pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
-async def test_deployer_can_delete_another_teams_previous_spec_if_permission_check_is_disabled(
+async def test_permission_check_is_what_stops_a_deployer_deleting_rollback_data_of_other_teams(
     lab, monkeypatch
 ):
     await lab.create_secret("db", **RED)

@@ -213,7 +213,9 @@ async def test_repeating_a_renewal_with_the_same_key_leaves_the_current_certific
     lab.principal(Kind.NODE, node_id, newest)
 
 
-async def test_delayed_duplicate_renewal_keeps_the_delivered_certificate_valid(lab: ControlLab):
+async def test_duplicate_renewal_request_does_not_invalidate_the_certificate_that_a_node_uses(
+    lab: ControlLab,
+):
     """An agent may time out on one manager and renew through another. If the first request is
     processed late, it must not invalidate the certificate that the agent received.
     """
@@ -327,7 +329,7 @@ async def test_node_can_renew_a_certificate_that_expired_during_a_long_cluster_o
 
 
 @pytest.mark.threat("T-28")
-async def test_returning_node_is_refused_with_a_wrong_key_or_a_superseded_certificate(
+async def test_node_cannot_rejoin_with_a_wrong_key_or_a_superseded_certificate(
     lab: ControlLab,
 ):
     away = OfflineNode(lab)
@@ -345,7 +347,7 @@ async def test_returning_node_is_refused_with_a_wrong_key_or_a_superseded_certif
 
 
 @pytest.mark.control("T-28", without="cluster/pki/csr.py::verify_return_request")
-async def test_without_the_signature_check_an_expired_certificate_is_renewed_without_its_key(
+async def test_signature_check_is_what_stops_a_certificate_renewal_without_the_private_key(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Certificates are public, so a node that renews an expired one must sign its request with the
@@ -382,7 +384,7 @@ async def test_offline_node_cannot_rejoin_with_a_forged_certificate(lab: Control
         await away.request_return()
 
 
-async def test_renewal_request_with_a_forged_certificate_does_not_suspend_the_real_node(
+async def test_renewal_request_with_a_forged_certificate_does_not_lock_out_the_real_node(
     lab: ControlLab,
 ):
     away = OfflineNode(lab)
@@ -529,7 +531,9 @@ async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
 
 
 @pytest.mark.parametrize("drained", [False, True])
-async def test_node_drained_by_its_join_token_records_who_created_the_token(lab, drained):
+async def test_creator_of_a_join_token_with_the_drained_flag_is_recorded_as_draining_the_node(
+    lab, drained
+):
     token = await lab.create_token(drained=drained)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node = lab.view.nodes[reply["node_id"]].record

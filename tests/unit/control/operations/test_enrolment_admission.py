@@ -116,7 +116,9 @@ async def test_node_is_not_readmitted_after_restore_with_a_certificate_of_a_repl
         await node.admit()
 
 
-async def test_readmission_after_a_restore_waits_for_a_possible_impostor_to_connect(lab, node):
+async def test_node_approval_after_a_restore_is_delayed_so_that_an_impostor_can_be_detected(
+    lab, node
+):
     assert not await node.is_waited_for()
     await node.restore()
     assert await node.is_waited_for()
@@ -128,7 +130,9 @@ async def test_readmission_after_a_restore_waits_for_a_possible_impostor_to_conn
         await lab.enrolment.wait_for_call(AUDITOR, "n1", 0)
 
 
-async def test_node_needs_admin_approval_if_the_store_lost_its_certificate_renewal(lab, node):
+async def test_node_needs_admin_approval_if_its_certificate_renewal_is_missing_from_the_store(
+    lab, node
+):
     before = node.record
     lab.clock.advance(3_600)
     await node.renew()
@@ -138,13 +142,13 @@ async def test_node_needs_admin_approval_if_the_store_lost_its_certificate_renew
     assert node.record.waits
 
 
-async def test_node_is_refused_if_the_store_lost_the_record_that_it_joined(lab, node):
+async def test_node_that_is_missing_from_the_store_cannot_rejoin(lab, node):
     await lab.store.commit(Write((Remove(lab.view.nodes[node.id]),)))
     with pytest.raises(PermissionDenied):
         await node.request_return()
 
 
-async def test_returning_node_can_retry_renewal_with_its_old_certificate(node):
+async def test_node_can_repeat_a_request_to_rejoin_with_the_same_certificate(node):
     await node.request_return()
     lost = node.record.serials[0]
     await node.request_return()
@@ -152,7 +156,7 @@ async def test_returning_node_can_retry_renewal_with_its_old_certificate(node):
     await node.request_return()
 
 
-async def test_repeated_renewals_with_one_key_store_a_bounded_number_of_certificate_serials(
+async def test_number_of_valid_certificates_per_node_is_limited_despite_repeated_renewals(
     node,
 ):
     for _ in range(8):

@@ -88,7 +88,7 @@ def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
 @both_formats
 @pytest.mark.threat("T-111")
 @pytest.mark.parametrize("value", [STOLEN, STOLEN + b"\n", STOLEN + b"\r\n"])
-async def test_rotating_to_a_compromised_value_keeps_the_warning_that_it_is_compromised(
+async def test_secret_stays_flagged_as_compromised_if_a_rotation_reuses_the_leaked_value(
     lab: DispatchLab, value: bytes
 ) -> None:
     await evict(lab)
@@ -128,7 +128,7 @@ async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_i
 
 
 @format_2
-async def test_value_leaked_before_an_upgrade_is_still_recognised_after_its_version_is_pruned(
+async def test_reuse_of_a_value_that_leaked_before_a_cluster_upgrade_is_detected(
     lab: DispatchLab,
 ):
     await evict(lab)
@@ -140,7 +140,7 @@ async def test_value_leaked_before_an_upgrade_is_still_recognised_after_its_vers
 
 
 @both_formats
-async def test_undelivered_version_counts_as_compromised_if_it_has_a_compromised_value(
+async def test_secret_version_that_repeats_a_leaked_value_counts_as_compromised(
     lab: DispatchLab,
 ):
     """A new secret version may repeat a value that was stolen from a node. The thief then knows it,
@@ -193,7 +193,7 @@ async def test_another_team_cannot_use_compromised_value_warnings_to_guess_a_sec
 
 
 @pytest.mark.threat("T-111")
-async def test_deployer_is_warned_of_a_leaked_value_unless_its_secret_has_a_rotation_hook(
+async def test_deployer_is_warned_of_reusing_a_leaked_value_unless_a_rotation_hook_manages_it(
     lab: DispatchLab,
 ):
     await evict(lab)
@@ -206,7 +206,7 @@ async def test_deployer_is_warned_of_a_leaked_value_unless_its_secret_has_a_rota
     assert "exposed_by" not in await create_secret(lab, "guess", STOLEN, DEPLOYER)
 
 
-async def test_eviction_records_compromised_values_across_several_transactions(
+async def test_node_eviction_records_all_leaked_values_even_if_they_exceed_one_transaction(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposed_values, "RECORDS_PER_WRITE", 2)

@@ -187,7 +187,7 @@ async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> 
     assert len(get_receipts(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
-async def test_version_delivered_to_an_evicted_node_no_longer_counts_as_valid_after_rotations(
+async def test_report_on_an_evicted_node_shows_no_valid_secrets_once_they_are_rotated(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db")
@@ -239,7 +239,9 @@ async def test_delivery_receipts_of_existing_versions_never_expire(lab: Dispatch
 
 
 @pytest.mark.threat("T-34")
-async def test_versions_that_a_node_reports_as_wiped_still_count_as_exposed_to_it(lab: DispatchLab):
+async def test_secret_still_counts_as_exposed_after_the_node_claims_to_have_wiped_it(
+    lab: DispatchLab,
+):
     node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)

@@ -39,7 +39,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-async def test_teams_required_by_a_signing_policy_may_sign_different_digests_of_one_image(signing):
+async def test_image_can_be_signed_by_either_its_id_or_its_manifest_digest(signing):
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
     image_id, manifest = make_digest("config"), make_digest("manifest")
@@ -51,7 +51,7 @@ async def test_teams_required_by_a_signing_policy_may_sign_different_digests_of_
     assert signing.missing(image_id) == ["security"]
 
 
-async def test_signature_counts_for_the_signers_teams_at_signing_time(signing):
+async def test_image_signature_does_not_count_for_a_team_that_the_signer_joins_later(signing):
     await signing.require("service", "db", "release", "security")
     await signing.sign("rita", OLD)
     await signing.change_team("security", rita="view")

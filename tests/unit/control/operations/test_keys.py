@@ -78,7 +78,7 @@ async def test_unlock_key_fails_verification_if_only_its_public_key_matches(
     assert keys.verify(ADA, half)["valid"] is False
 
 
-async def test_removed_key_is_listed_while_it_still_unlocks_a_manager(
+async def test_removed_unlock_key_is_listed_while_it_still_unlocks_a_manager(
     cluster: InitialisedCluster,
 ) -> None:
     keys = UnlockKeys(cluster.cases.requests)
@@ -138,7 +138,7 @@ async def test_invalid_or_excess_unlock_keys_are_refused(cluster: InitialisedClu
         await keys.add(build_context(cluster), "one-more", good)
 
 
-async def test_unlock_key_cannot_be_added_before_the_current_key_is_recorded(
+async def test_unlock_key_cannot_be_added_while_the_store_does_not_list_the_key_in_use(
     cluster: InitialisedCluster,
 ):
     """The store's list of unlock keys may still be empty, although the managers already use a key.

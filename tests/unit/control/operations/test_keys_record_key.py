@@ -37,7 +37,7 @@ def build_context(stores: StoreFixture) -> RequestContext:
     return RequestContext(ADMIN, stores.entropy.id(), "digest")
 
 
-async def test_resent_key_rotation_request_waits_for_the_original_rotation_on_any_manager(
+async def test_resent_request_rotates_the_store_encryption_key_only_once(
     stores: StoreFixture, managers: list[Manager]
 ) -> None:
     context = build_context(stores)

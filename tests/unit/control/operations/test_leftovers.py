@@ -58,7 +58,7 @@ async def test_removing_an_admin_also_lists_the_admins_that_they_created_indirec
 
 
 @pytest.mark.threat("T-137")
-async def test_operator_reenrolled_by_a_since_removed_admin_is_listed_for_review(lab):
+async def test_removing_an_admin_lists_the_operators_to_whom_they_gave_new_credentials(lab):
     await add_admin(lab, "carol")
     bob, dave = await add_admin(lab, "bob"), await add_admin(lab, "dave")
     for admin in (bob, bob, dave):
@@ -76,7 +76,7 @@ async def test_operator_reenrolled_by_a_since_removed_admin_is_listed_for_review
     assert list_leftovers(lab) == {}
 
 
-async def test_admin_created_by_a_removed_admin_is_advised_to_approve_their_own_account(lab):
+async def test_admin_can_confirm_their_own_account_after_its_creator_is_removed(lab):
     carol = await add_admin(lab, "carol", await add_admin(lab, "bob"))
     await add_admin(lab, "dave", carol)
     await lab.operators.remove(lab.context(carol), "bob")
@@ -93,14 +93,14 @@ async def test_admin_created_by_a_removed_admin_is_advised_to_approve_their_own_
     assert list_leftovers(lab) == {}
 
 
-async def test_reusing_a_removed_admins_name_does_not_change_the_list_of_what_they_created(lab):
+async def test_new_admin_is_not_confused_with_a_removed_admin_of_the_same_name(lab):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
     assert set(list_leftovers(lab)) == {"operator/old"}
 
 
-async def test_accounts_created_by_two_admins_with_the_same_name_are_told_apart_after_a_restore(
+async def test_restore_does_not_confuse_a_removed_admin_with_a_new_admin_of_the_same_name(
     lab,
 ):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
@@ -123,7 +123,7 @@ async def test_accounts_created_by_two_admins_with_the_same_name_are_told_apart_
     assert set(list_leftovers(lab)) == {"operator/old", "operator/new"}
 
 
-async def test_creator_of_an_operator_from_an_older_release_is_found_in_the_audit(lab):
+async def test_audit_log_is_used_to_find_who_created_an_account_with_no_recorded_creator(lab):
     await add_admin(lab, "second", await add_admin(lab, "first", await add_admin(lab, "bob")))
     await add_admin(lab, "unrelated")
     for stored in lab.view.operators.values():
@@ -157,7 +157,7 @@ async def test_removing_an_admin_lists_what_they_created_even_in_an_old_store_fo
             )
 
 
-async def test_removing_an_admin_lists_the_node_trust_token_that_they_created(lab):
+async def test_removing_an_admin_lists_their_tokens_for_replacing_a_node_key(lab):
     await lab.write(build_node_record("n1"))
     await lab.tokens.create(
         lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)

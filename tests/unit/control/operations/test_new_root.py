@@ -86,7 +86,7 @@ async def test_old_ca_keys_are_refused_after_each_of_two_root_ca_rotations(rotat
 
 
 @pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
-async def test_new_join_tokens_still_trust_the_old_root_ca_if_a_rotation_reuses_its_key(
+async def test_root_ca_rotation_needs_a_new_key_to_change_the_ca_fingerprint_in_join_tokens(
     rotation, monkeypatch
 ):
     async def does_new_token_name_old_root():
@@ -180,7 +180,7 @@ async def test_root_ca_rotation_deletes_unused_join_tokens(rotation):
     assert list(lab.view.join_tokens.values()) == used
 
 
-async def test_finishing_one_ca_rotation_does_not_make_another_skip_its_pause_between_steps(
+async def test_finishing_a_root_ca_rotation_does_not_speed_up_the_rotation_of_the_service_ca(
     rotation,
 ):
     lab = rotation.lab

@@ -28,7 +28,7 @@ from tests.unit.control.operations.trust_tokens import (
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_works_once_and_invalidates_the_old_certificate(lab: ControlLab) -> None:
+async def test_token_for_replacing_a_node_key_works_only_once(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"rack": "a"}))
     (old,), token, key = (
@@ -50,7 +50,9 @@ async def test_trust_token_works_once_and_invalidates_the_old_certificate(lab: C
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_needs_an_admin_and_lasts_at_most_24_hours(lab: ControlLab) -> None:
+async def test_token_for_replacing_a_node_key_needs_an_admin_and_lasts_at_most_24_hours(
+    lab: ControlLab,
+):
     await lab.join("n1")
     for principal in (DEPLOYER, AUDITOR):
         with pytest.raises(PermissionDenied):
@@ -100,7 +102,9 @@ async def test_token_for_replacing_a_node_key_cannot_be_used_for_anything_else(l
 
 
 @pytest.mark.threat("T-131")
-async def test_trust_token_is_refused_if_replaced_expired_or_from_wrong_network(lab: ControlLab):
+async def test_token_for_replacing_a_node_key_fails_if_superseded_expired_or_on_a_wrong_network(
+    lab: ControlLab,
+):
     node_id = await lab.join("n1")
     replaced, elsewhere = (
         await create_trust_token(lab, "n1"),
@@ -137,7 +141,7 @@ async def test_evicted_node_gets_no_certificate(lab: ControlLab, monkeypatch: py
 
 
 @pytest.mark.threat("T-132")
-async def test_session_opened_with_a_nodes_replaced_key_cannot_renew_its_certificate(
+async def test_node_cannot_renew_its_certificate_with_a_key_that_has_been_replaced(
     lab: ControlLab,
 ):
     node_id = await lab.join("n1")

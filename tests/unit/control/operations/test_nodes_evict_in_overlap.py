@@ -84,7 +84,7 @@ async def test_eviction_revokes_every_password_that_the_node_had(rotating: Rotat
 
 
 @both_formats
-async def test_eviction_reports_a_secret_as_still_rotating_while_its_revocation_fails(
+async def test_eviction_reports_a_rotation_as_unfinished_if_the_old_password_cannot_be_revoked(
     rotating: RotationLab,
 ):
     rotating.party.refuses.add(HookAction.RETIRE)
@@ -94,7 +94,7 @@ async def test_eviction_reports_a_secret_as_still_rotating_while_its_revocation_
     assert rotating.value(1) == b"first"
 
 
-async def test_secret_stays_flagged_as_compromised_while_its_revocation_is_pending(
+async def test_secret_stays_flagged_as_compromised_while_the_leaked_password_is_not_revoked(
     rotating: RotationLab,
 ):
     rotating.party.refuses.add(HookAction.RETIRE)
@@ -135,7 +135,7 @@ async def test_manual_rotation_gives_a_compromised_version_no_overlap_period(rot
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
 
 
-async def test_eviction_demands_another_rotation_if_an_unrevoked_password_may_remain(
+async def test_eviction_says_that_a_secret_must_be_rotated_if_a_leaked_password_may_still_work(
     rotating: RotationLab,
 ) -> None:
     await rotate_with_overlap(rotating)
@@ -150,9 +150,12 @@ async def test_eviction_demands_another_rotation_if_an_unrevoked_password_may_re
 @pytest.mark.parametrize(
     ("first_version", "outcome"), [(1, "nothing to do"), (1_000, "must be rotated")]
 )
-async def test_eviction_treats_an_unknown_extra_password_as_stolen_only_after_a_restore(
+async def test_eviction_assumes_that_untracked_passwords_leaked_only_in_a_restored_cluster(
     rotating: RotationLab, first_version: int, outcome: str
 ) -> None:
+    """A rotation hook may report that the account has a password that the store does not know.
+    After a restore, that password may date from after the backup, so the evicted node may have it.
+    """
     lab = rotating.control
     await lab.write(msgspec.structs.replace(lab.store.cluster, first_version=first_version))
     rotating.party.result = HookResult(other_passwords=("one more password",))

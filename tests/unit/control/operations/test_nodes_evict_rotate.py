@@ -49,7 +49,7 @@ def get_outcomes(response: Result) -> dict[str, str]:
 NODE = "node-of-red"
 
 
-async def test_eviction_without_rotate_marks_no_secret_as_compromised(lab: DispatchLab) -> None:
+async def test_eviction_without_the_rotate_flag_marks_no_secret_as_compromised(lab: DispatchLab):
     node_id = await join_node_with_secrets(lab, "db")
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=False))
     assert response.body["state"] == "evicted"
@@ -193,9 +193,10 @@ async def test_resent_eviction_request_gets_the_original_response(lab: DispatchL
     assert first.body == again.body
 
 
-async def test_eviction_flags_all_compromised_secrets_even_if_that_needs_several_transactions(
+async def test_evicting_a_node_with_many_secrets_flags_them_all_as_compromised(
     lab: DispatchLab,
 ):
+    """There are more secrets than one store transaction can flag."""
     names = [f"secret-{number:02}" for number in range(35)]
     await join_node_with_secrets(lab, *names)
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))

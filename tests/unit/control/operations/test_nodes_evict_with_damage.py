@@ -97,7 +97,7 @@ async def test_eviction_flags_all_secrets_as_compromised_despite_a_damaged_rotat
 
 
 @pytest.mark.parametrize("kind", sorted(set(Kind) - {Kind.CLUSTER, *RECEIPTS}))
-async def test_eviction_removes_node_and_lists_all_secrets_despite_damaged_record(
+async def test_node_can_be_evicted_despite_a_damaged_store_record(
     rotating: RotationLab, kind: Kind
 ) -> None:
     await damage_record(rotating, kind)
@@ -110,7 +110,7 @@ async def test_eviction_removes_node_and_lists_all_secrets_despite_damaged_recor
 
 
 @pytest.mark.parametrize("kind", RECEIPTS)
-async def test_eviction_error_about_a_damaged_delivery_receipt_says_that_the_node_was_evicted(
+async def test_node_is_evicted_with_an_error_if_the_record_of_what_it_received_is_damaged(
     rotating: RotationLab, kind: Kind
 ) -> None:
     await damage_record(rotating, kind)

@@ -15,7 +15,7 @@ BLUE = {"team": "blue"}
 
 
 @pytest.mark.threat("T-66")
-async def test_reusing_the_name_of_a_removed_service_does_not_reveal_its_rollout(lab: ControlLab):
+async def test_team_cannot_see_rollouts_of_another_team_by_reusing_a_service_name(lab: ControlLab):
     await lab.create_service("pay", labels=BLUE)
     (theirs,) = lab.view.rollouts
     await lab.services.remove(lab.context(), "pay")
@@ -31,7 +31,7 @@ async def test_reusing_the_name_of_a_removed_service_does_not_reveal_its_rollout
 
 
 @pytest.mark.threat("T-66")
-async def test_reusing_the_name_of_a_removed_secret_does_not_reveal_its_rollout(lab: ControlLab):
+async def test_team_cannot_see_rollouts_of_another_team_by_reusing_a_secret_name(lab: ControlLab):
     await lab.create_secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     (theirs,) = lab.view.rollouts

@@ -42,7 +42,9 @@ async def test_rotation_schedule_rotates_once_per_interval(rotating: RotationLab
     assert rotating.rotation.started_by == "schedule"
 
 
-async def test_long_outage_is_followed_by_one_rotation(rotating: RotationLab) -> None:
+async def test_scheduled_rotations_missed_in_an_outage_are_made_up_by_a_single_rotation(
+    rotating: RotationLab,
+):
     rotating.control.clock.advance(10 * EVERY_S + OVERDUE_S)
     await rotating.carry_out(moves=40, step_s=5)
     assert rotating.secret.primary.number == 2
@@ -118,7 +120,7 @@ async def test_rotation_without_a_hook_completes_without_calling_an_external_sys
 # --- asking -----------------------------------------------------------------------------------
 
 
-async def test_second_rotation_request_joins_the_running_rotation(rotating: RotationLab) -> None:
+async def test_requesting_a_rotation_twice_in_a_row_starts_only_one_rotation(rotating: RotationLab):
     first, second = await rotating.start(), await rotating.start()
     assert first == second
     assert len(rotating.control.view.rotations) == 1
@@ -161,7 +163,9 @@ async def test_rotation_request_must_specify_a_value_generator_if_the_secret_has
 
 
 @pytest.mark.parametrize("moves", range(5))
-async def test_cancelled_rotation_keeps_the_old_version_primary(rotating: RotationLab, moves: int):
+async def test_cancelled_rotation_leaves_the_secret_value_unchanged(
+    rotating: RotationLab, moves: int
+):
     await rotating.start()
     duty = rotating.duty()
     for _ in range(moves):

@@ -49,7 +49,7 @@ async def test_deployer_cannot_pass_chosen_text_to_a_rotation_hook(reds: Rotatio
 
 
 @pytest.mark.threat("T-68")
-async def test_custom_value_format_must_be_given_again_when_a_rotation_hook_is_added(
+async def test_adding_a_rotation_hook_requires_confirming_a_custom_password_format(
     lab: ControlLab,
 ):
     rotating = RotationLab(lab)
@@ -133,7 +133,7 @@ async def test_removing_a_schedule_keeps_the_rotation_hook_by_default(reds: Rota
     assert reds.secret.schedule is None
 
 
-async def test_deployer_can_remove_a_schedule_without_a_rotation_hook(reds: RotationLab) -> None:
+async def test_deployer_can_remove_a_rotation_schedule_that_has_no_hook(reds: RotationLab) -> None:
     context = reds.control.context
     await reds.scheduled.set_schedule(context(), "db", ScheduleDraft(hook=""))
     await reds.scheduled.remove_schedule(context(DEPLOYER), "db")

@@ -126,7 +126,7 @@ async def test_concurrent_resends_are_carried_out_once(lab: ControlLab, second: 
     assert response.body["version"] == 2
 
 
-async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_active(
+async def test_rotation_makes_the_new_version_current_while_the_old_version_stays_valid(
     lab: ControlLab,
 ) -> None:
     await lab.create_secret("db", b"1")
@@ -168,7 +168,7 @@ async def test_rollout_finishes_when_the_task_reports_the_new_version(lab: Contr
     assert stored.record.finished_at is not None
 
 
-async def test_next_rotation_supersedes_the_one_under_way(lab: ControlLab) -> None:
+async def test_rotating_a_secret_again_supersedes_its_unfinished_rollout(lab: ControlLab) -> None:
     await lab.create_secret("db")
     await lab.join("n1")
     await lab.create_service("web", "db")

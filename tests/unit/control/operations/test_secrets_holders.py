@@ -131,7 +131,9 @@ async def test_labels_that_grant_no_rights_change_without_confirmation(lab: Cont
     assert get_labels(lab) == RED
 
 
-async def test_service_without_a_team_does_not_block_a_secrets_label_change(lab: ControlLab):
+async def test_secret_used_only_by_a_service_without_a_team_can_move_to_another_team(
+    lab: ControlLab,
+):
     await lab.create_secret("db", team="red")
     await lab.create_service("backup", "db")
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))

@@ -46,7 +46,7 @@ def list_cases() -> list[tuple[type[Body], str]]:
     return [(draft, name) for draft in drafts for name in list_numeric_fields(draft)]
 
 
-def test_list_numeric_fields_finds_the_numeric_fields_of_request_types() -> None:
+def test_negative_number_tests_discover_the_numeric_fields_of_requests() -> None:
     found = {f"{draft.__name__}.{name}" for draft, name in list_cases()}
     assert {"UpdateDraft.delay_s", "ServiceDraft.replicas", "VersionTerms.overlap_s"} <= found
     assert len(found) > 20

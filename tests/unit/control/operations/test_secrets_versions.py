@@ -208,7 +208,7 @@ async def test_an_update_that_changes_nothing_is_refused(lab: ControlLab) -> Non
         await lab.versions.update(lab.context(), "db", VersionTerms())
 
 
-async def test_expiry_of_the_primary_version_can_be_set_and_cleared(lab: ControlLab) -> None:
+async def test_expiry_date_of_a_secret_can_be_set_and_cleared(lab: ControlLab) -> None:
     await lab.create_secret("db")
     update = lab.versions.update
     await update(lab.context(), "db", VersionTerms(expires_at="2026-02-01", overlap_s=60))
@@ -219,7 +219,7 @@ async def test_expiry_of_the_primary_version_can_be_set_and_cleared(lab: Control
     assert lab.secrets.inspect(AUDITOR, "db")["expires_at"] is None
 
 
-async def test_secret_expiry_is_logged_once_and_does_not_retire_the_primary_version(
+async def test_expiry_of_the_current_secret_version_is_only_logged(
     lab: ControlLab,
 ):
     await lab.secrets.create(
@@ -265,7 +265,7 @@ async def test_deployer_accesses_versions_of_their_own_secrets_only(lab: Control
         lab.versions.list(DEPLOYER, "db")
 
 
-async def test_secret_cannot_be_removed_while_a_service_mounts_its_current_and_previous_version(
+async def test_secret_cannot_be_removed_while_attached_to_a_service_with_the_previous_option(
     lab: ControlLab,
 ):
     await lab.create_secret("db", b"1")

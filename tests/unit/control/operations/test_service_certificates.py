@@ -153,7 +153,7 @@ async def test_all_unauthorised_certificate_requests_get_the_same_message(lab: C
 @pytest.mark.control(
     "T-30", without="cluster/control/operations/service_certificates.py::ServiceCertificates"
 )
-async def test_without_the_placement_check_a_node_gets_any_services_certificate(
+async def test_placement_check_is_what_denies_a_node_certificates_of_services_it_does_not_run(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thief, _ = await place_service(lab)
@@ -172,7 +172,7 @@ async def test_without_the_placement_check_a_node_gets_any_services_certificate(
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_no_certificate_is_issued_once_the_node_service_or_certificate_option_is_removed(
+async def test_node_gets_no_service_certificate_once_it_no_longer_runs_a_service_that_needs_one(
     lab: ControlLab, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -185,7 +185,7 @@ async def test_no_certificate_is_issued_once_the_node_service_or_certificate_opt
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_lagging_manager_issues_no_certificate_to_a_node_that_is_no_longer_entitled(
+async def test_lagging_manager_catches_up_before_deciding_on_a_certificate_request(
     lab: ControlLab, stores: StoreFixture, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
@@ -264,7 +264,7 @@ async def test_secret_cannot_use_a_file_name_of_the_services_certificate(
     await lab.create_service("red", references=references)
 
 
-async def test_service_spec_shows_its_certificate_option(lab: ControlLab) -> None:
+async def test_service_inspect_shows_that_a_service_requests_a_tls_certificate(lab: ControlLab):
     await lab.create_service("red", certificate=True)
     shown = lab.services.inspect(ADMIN, "red")["spec"]
     assert isinstance(shown, dict)
@@ -303,7 +303,7 @@ class CutOffEngine(WatchedEngine):
         return await self._engine.transact(request_id, compares, operations)
 
 
-async def test_service_requiring_signed_images_gets_a_certificate_only_if_its_agent_checks_them(
+async def test_agent_that_cannot_enforce_an_image_signing_policy_gets_no_service_certificate(
     lab,
 ):
     requested = *await place_service(lab), csr.make_csr(csr.new_key())
@@ -334,7 +334,7 @@ async def test_no_service_certificate_is_issued_if_the_self_signed_ca_certificat
         await build_issuer(lab).issue(*await place_service(lab), csr.make_csr(csr.new_key()))
 
 
-async def test_second_certificate_in_one_ca_rotation_step_does_not_rewrite_the_task_record(lab):
+async def test_repeated_certificate_renewal_during_a_ca_rotation_updates_the_task_only_once(lab):
     node_id, service_id = await place_service(lab)
     issuer, request = build_issuer(lab), csr.make_csr(csr.new_key())
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
@@ -346,7 +346,7 @@ async def test_second_certificate_in_one_ca_rotation_step_does_not_rewrite_the_t
     assert lab.view.tasks[task_id(service_id, node_id)] == marked
 
 
-async def test_new_certificate_is_usable_only_within_a_clock_skew_window(lab):
+async def test_new_certificate_counts_as_usable_only_if_node_and_manager_clocks_roughly_agree(lab):
     issuer, now_s = ServiceCertificates(lab.requests, lab.issuer), lab.clock.now_s()
     fits = [issuer.would_fit(now_s + ahead_s, 0.5) for ahead_s in (-301, -300, 1_800, 1_801)]
     assert fits == [False, True, True, False]

@@ -200,7 +200,7 @@ async def test_service_without_a_previous_spec_cannot_roll_back(lab: ControlLab)
         await lab.services.rollback(lab.context(), "web")
 
 
-async def test_rotations_keep_a_version_that_the_previous_spec_pins(lab: ControlLab) -> None:
+async def test_rotations_keep_a_secret_version_that_a_service_needs_for_rollback(lab: ControlLab):
     await lab.create_secret("db")
     pinned = build_service_draft("web", references=(ReferenceDraft(source="db", version=1),))
     await lab.services.create(lab.context(), pinned)
@@ -269,7 +269,7 @@ async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
     assert reference["version_mounted"] == 1
 
 
-async def test_service_without_a_node_says_what_it_waits_for(lab: ControlLab) -> None:
+async def test_service_inspect_shows_how_many_replicas_wait_for_a_node(lab: ControlLab) -> None:
     await lab.create_service("web")
     assert "1 of 1 replicas wait" in str(lab.services.inspect(AUDITOR, "web")["waiting"])
     await lab.join("n1")
@@ -294,7 +294,7 @@ async def test_deployer_cannot_attach_secrets_outside_their_labels(lab: ControlL
     )
 
 
-async def test_deployer_cannot_touch_or_take_over_other_services(lab: ControlLab) -> None:
+async def test_deployer_cannot_update_or_remove_a_service_of_another_team(lab: ControlLab) -> None:
     await lab.create_secret("blue-db", team="blue")
     await lab.create_service("blue", "blue-db", labels={"team": "blue"})
     await lab.create_service("mixed", "blue-db", labels={"team": "red"})

@@ -92,7 +92,7 @@ async def test_team_can_reuse_the_name_of_its_removed_service(lab: ControlLab) -
     assert lab.services.inspect(BEA, "pay")["name"] == "pay"
 
 
-async def test_owning_team_and_auditors_can_list_the_reserved_names_of_removed_services(
+async def test_owning_team_and_auditors_can_list_the_names_of_removed_services(
     lab: ControlLab,
 ):
     for name in ("pay", "api", "web"):
@@ -120,7 +120,7 @@ async def test_released_service_name_is_available_to_other_teams(lab: ControlLab
         await lab.services.names.give_up(lab.context(), "never")
 
 
-async def test_admin_can_release_or_reuse_any_reserved_name(lab: ControlLab) -> None:
+async def test_admin_can_free_or_reuse_the_name_of_any_removed_service(lab: ControlLab) -> None:
     await create_and_remove_service(lab)
     await create_and_remove_service(lab, "api")
     await lab.services.names.give_up(lab.context(ADMIN), "api")
@@ -128,7 +128,7 @@ async def test_admin_can_release_or_reuse_any_reserved_name(lab: ControlLab) -> 
     assert lab.services.names.list(AUDITOR)["names"] == []
 
 
-async def test_name_is_reserved_for_the_team_that_last_owned_the_service(lab: ControlLab) -> None:
+async def test_only_the_team_that_last_owned_a_removed_service_can_reuse_its_name(lab: ControlLab):
     await lab.services.create(lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None))
     await lab.services.update(
         lab.context(), "pay", build_service_draft("pay", labels=RED, uid=None)
@@ -166,7 +166,7 @@ async def test_service_names_per_operator_are_limited(
     await lab.services.create(lab.context(BEA), third)
 
 
-async def test_name_of_a_service_created_before_a_cluster_upgrade_is_reserved_on_removal(
+async def test_cluster_upgrade_protects_existing_service_names_from_reuse_by_other_teams(
     tmp_path: Path, seed: int
 ) -> None:
     async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
@@ -188,7 +188,7 @@ async def test_name_of_a_service_created_before_a_cluster_upgrade_is_reserved_on
             )
 
 
-async def test_names_are_not_reserved_until_a_cluster_upgrade_is_finished(
+async def test_any_team_can_reuse_the_name_of_a_removed_service_in_the_oldest_store_format(
     tmp_path: Path, seed: int
 ):
     async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
@@ -287,7 +287,9 @@ async def test_service_update_keeps_a_legacy_uid_and_gid_outside_the_allowed_ran
 
 
 @pytest.mark.threat("T-61")
-async def test_service_cannot_use_its_out_of_range_legacy_gid_as_its_uid(lab: ControlLab) -> None:
+async def test_out_of_range_uid_is_refused_even_if_the_service_already_has_that_number_as_gid(
+    lab: ControlLab,
+):
     await create_legacy_service(lab, 70, 1_000)
     with pytest.raises(InvalidRequest, match="outside"):
         await lab.services.update(
@@ -295,7 +297,7 @@ async def test_service_cannot_use_its_out_of_range_legacy_gid_as_its_uid(lab: Co
         )
 
 
-async def test_any_uid_is_allowed_if_nodes_use_externally_provided_mounts(lab: ControlLab) -> None:
+async def test_uid_range_is_not_enforced_if_agents_do_not_create_their_own_mounts(lab: ControlLab):
     node_id = await lab.join("n1")
     await lab.set_node_state(node_id, NodeState.READY, mounts="given")
     await lab.services.create(lab.context(), build_service_draft("web", uid=999, gid=999))
@@ -315,7 +317,7 @@ def test_id_range_always_excludes_uid_65534() -> None:
     assert 65_534 not in IdRange.parse("60000-70000")
 
 
-async def test_status_warns_of_a_service_that_runs_commands_under_an_out_of_range_uid(
+async def test_status_warns_of_a_service_whose_health_check_runs_under_an_out_of_range_uid(
     lab: ControlLab,
 ):
     """Release 0.1.0 accepted uids outside today's allowed range, so an upgraded cluster may still

@@ -31,7 +31,9 @@ async def test_deployer_attaches_only_secrets_and_configs_of_their_team(lab, kin
         await lab.services.update(lab.context(DEPLOYER), "web", build_web_draft(kind, "blue"))
 
 
-async def test_deployer_cannot_update_or_restore_a_spec_with_another_teams_secret(lab, kind):
+async def test_deployer_cannot_update_or_roll_back_a_service_that_uses_a_secret_of_another_team(
+    lab, kind
+):
     await lab.services.create(lab.context(), build_web_draft(kind, "blue"))
     with pytest.raises(PermissionDenied, match=f"holds a {kind}"):
         await lab.services.update(lab.context(DEPLOYER), "web", build_web_draft(kind, "red"))

@@ -97,7 +97,7 @@ async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> 
     assert list_ended_tasks(lab)[0][:2] == ("n2", "orphaned")
 
 
-async def test_eviction_of_a_node_with_many_tasks_records_each_task_once(lab: ControlLab) -> None:
+async def test_each_task_of_an_evicted_node_appears_once_in_the_task_history(lab: ControlLab):
     await lab.join("n1")
     for number in range(35):
         await lab.create_service(f"s{number}", uid=22_000 + number)

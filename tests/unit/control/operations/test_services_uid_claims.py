@@ -63,7 +63,7 @@ async def test_uid_or_gid_of_another_teams_service_is_refused(
     await shared.services.update(shared.context(DEPLOYER), "red", free)
 
 
-async def test_uid_of_the_previous_spec_stays_reserved_for_rollback(shared: ControlLab) -> None:
+async def test_another_team_cannot_take_a_uid_that_a_service_needs_for_rollback(shared: ControlLab):
     moved = build_service_draft("blue", uid=21_003, gid=21_003, labels={"team": "blue"})
     await shared.services.update(shared.context(), "blue", moved)
     taking = build_service_draft("red", uid=21_001, labels={"team": "red"})
@@ -88,7 +88,7 @@ async def test_service_from_release_0_1_0_keeps_the_shared_default_uid(shared: C
     await shared.services.update(shared.context(DEPLOYER), "red", draft)
 
 
-async def test_teams_may_share_uids_if_all_nodes_use_externally_provided_mounts(shared: ControlLab):
+async def test_teams_may_share_uids_if_agents_do_not_create_their_own_mounts(shared: ControlLab):
     (node_id,) = shared.view.nodes
     await shared.set_node_state(NodeId(node_id), NodeState.READY, mounts="given")
     taking = build_service_draft("red", uid=21_001, labels={"team": "red"})
@@ -96,7 +96,7 @@ async def test_teams_may_share_uids_if_all_nodes_use_externally_provided_mounts(
 
 
 @pytest.mark.threat("T-64")
-async def test_uid_and_gid_of_a_removed_service_stay_reserved_as_long_as_its_name(
+async def test_another_team_cannot_take_the_uid_of_a_removed_service_until_its_name_is_freed(
     shared: ControlLab,
 ):
     """A removed service may have left files on the nodes. If another team's service could take over

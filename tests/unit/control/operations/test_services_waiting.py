@@ -20,7 +20,9 @@ async def test_global_service_reports_nodes_skipped_for_a_uid_conflict(lab: Cont
     assert waiting.startswith("it is missing on 1 of the nodes that fit: another service has")
 
 
-async def test_uid_conflict_between_services_is_reported_before_any_task_is_moved(lab: ControlLab):
+async def test_service_inspect_reports_a_uid_conflict_immediately_after_a_service_update(
+    lab: ControlLab,
+):
     await lab.join("n1")
     await lab.create_service("first", uid=21_001)
     await lab.create_service("second", uid=21_002)
@@ -61,7 +63,7 @@ async def test_unplaceable_service_reports_which_placement_condition_fails(lab: 
 
 
 @pytest.mark.threat("T-67")
-async def test_other_unplaceable_services_do_not_slow_service_inspect(lab: ControlLab) -> None:
+async def test_inspecting_a_service_stays_fast_while_many_services_wait_for_a_node(lab: ControlLab):
     """Inspecting one service must not scan all nodes for every other service that lacks a node."""
     for number in range(10):
         await lab.join(f"n{number}")

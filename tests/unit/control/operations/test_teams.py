@@ -103,7 +103,9 @@ async def test_member_can_attach_only_secrets_that_they_may_use(team: TeamLab) -
 
 
 @pytest.mark.threat("T-102")
-async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services_flag(team: TeamLab):
+async def test_revoking_team_access_to_a_secret_in_use_requires_the_keep_services_flag(
+    team: TeamLab,
+):
     lab = team.lab
     await lab.services.create(
         lab.context(team.get_principal("ann")), build_service_draft("web", "shared-db", labels=BLUE)
@@ -127,7 +129,7 @@ async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services_f
 
 
 @pytest.mark.threat("T-102")
-async def test_removing_a_member_needs_confirmation_if_they_attached_a_secret_across_teams(
+async def test_removing_a_member_who_shared_a_secret_with_another_team_needs_confirmation(
     team: TeamLab,
 ):
     """A member of two teams can attach the first team's secret to the second team's service. If
@@ -174,7 +176,7 @@ async def test_member_cannot_add_a_label_of_another_team_or_remove_the_label_of_
     await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add={"tier": "web"}))
 
 
-async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamLab) -> None:
+async def test_deployer_who_joins_a_team_has_both_personal_and_team_permissions(team: TeamLab):
     lab = team.lab
     await lab.write(
         OperatorRecord(
@@ -209,7 +211,7 @@ async def test_demoting_or_removing_a_team_member_ends_their_rights_immediately(
 
 
 @pytest.mark.threat("T-101")
-async def test_lagging_manager_cannot_write_for_a_former_team_member(team: TeamLab) -> None:
+async def test_former_team_member_cannot_create_a_secret_through_a_lagging_manager(team: TeamLab):
     """A manager's cached copy of a team may still list a member who has left. Each write
     transaction therefore checks that the team's record in the store is unchanged, and fails if the
     cached copy was stale.

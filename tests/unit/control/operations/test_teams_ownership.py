@@ -58,7 +58,7 @@ async def update_team(lab, **fields):
 
 
 @pytest.mark.threat("T-147")
-async def test_outsider_cannot_give_an_object_the_label_of_a_closed_project(lab: ControlLab):
+async def test_outsider_cannot_add_objects_to_a_members_only_project(lab: ControlLab):
     await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
     await lab.services.create(
         build_context(lab, "ci"), build_service_draft("web", labels=SHOP | BLUE, uid=None)
@@ -91,7 +91,7 @@ async def test_outsider_cannot_give_an_object_the_label_of_a_closed_project(lab:
 @pytest.mark.control(
     "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
 )
-async def test_outsider_can_use_up_a_teams_quota_if_the_closed_project_check_is_disabled(
+async def test_members_only_check_is_what_stops_outsiders_from_using_up_a_project_quota(
     lab, monkeypatch
 ):
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
@@ -106,7 +106,7 @@ async def test_outsider_can_use_up_a_teams_quota_if_the_closed_project_check_is_
 
 
 @pytest.mark.threat("T-147")
-async def test_team_can_remove_objects_that_outsiders_added_to_its_quota(lab: ControlLab) -> None:
+async def test_team_can_remove_objects_of_outsiders_that_count_against_its_quota(lab: ControlLab):
     for name in ("idle", "used"):
         await lab.secrets.create(build_context(lab, "ci"), name, SHOP | BLUE, VALUE)
     await lab.configs.create(build_context(lab, "ci"), "conf", SHOP | BLUE, VALUE)
@@ -159,7 +159,9 @@ async def relabel_prod_objects(lab):
 
 @pytest.mark.threat("T-148")
 @pytest.mark.parametrize("level", ["none", "use"])
-async def test_grant_withdrawal_lists_objects_that_the_team_still_controls(lab: ControlLab, level):
+async def test_revoking_a_team_permission_lists_objects_still_accessible_through_other_labels(
+    lab: ControlLab, level
+):
     await relabel_prod_objects(lab)
     assert await update_team(lab, grants={"env=prod": level}) == [
         {"kind": kind, "name": name, "level": "control", "through": BLUE, "operators": []}
@@ -171,7 +173,7 @@ async def test_grant_withdrawal_lists_objects_that_the_team_still_controls(lab: 
 @pytest.mark.control(
     "T-148", without="cluster/control/rules/rights/remaining_reach.py::find_remaining_reach"
 )
-async def test_team_keeps_access_unnoticed_if_the_report_of_remaining_access_is_disabled(
+async def test_remaining_access_report_is_what_reveals_that_a_team_kept_access_by_relabelling(
     lab, monkeypatch
 ) -> None:
     await relabel_prod_objects(lab)
@@ -209,6 +211,6 @@ async def test_pending_rotation_reserves_quota_for_the_value_that_it_will_genera
 @pytest.mark.parametrize(
     "generator", ["password", "hex", "rsa", "ed25519", "ssh-ed25519", "é{b:20}"]
 )
-def test_quota_estimate_is_close_to_the_generated_values_size(generator) -> None:
+def test_estimated_size_of_a_generated_secret_is_within_5_percent_of_its_real_size(generator):
     made = recipe(generator, 2048 if generator == "rsa" else 0)
     assert 0.95 * made.max_bytes <= len(made.make(Entropy())) <= made.max_bytes

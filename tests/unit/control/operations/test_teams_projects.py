@@ -36,7 +36,7 @@ def get_usage(projects: Projects, reader: Principal = ADMIN) -> Sequence[object]
     return [shown[what] for what in ("secrets", "bytes", "services")]
 
 
-async def test_creating_labelling_and_rotating_all_count_toward_project_quota(lab: ControlLab):
+async def test_project_quota_limits_secrets_bytes_and_services(lab: ControlLab):
     await lab.create_secret("before", b"12345", **RED)
     projects = await create_project(lab, secrets=3, bytes=20, services=1)
     assert get_usage(projects, DEPLOYER) == [1, 5, 0]
@@ -85,7 +85,7 @@ async def test_quota_below_current_usage_keeps_objects_but_refuses_new_ones(lab:
 
 
 @pytest.mark.threat("T-104")
-async def test_concurrent_writes_on_two_managers_do_not_exceed_a_quota(
+async def test_secrets_created_concurrently_on_two_managers_do_not_exceed_a_quota(
     lab: ControlLab, second: ControlLab
 ) -> None:
     projects = await create_project(lab, secrets=5)

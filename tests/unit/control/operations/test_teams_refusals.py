@@ -32,7 +32,9 @@ def remove_label(lab, _team):
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
-async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, team, withdraw):
+async def test_suggested_command_for_detaching_a_secret_also_detaches_dependent_templates(
+    lab, team, withdraw
+):
     for name, target in (("dsn", "pw"), ("other", "blue-db")):
         text = SecretBytes(b'{{ secret "%s" }}' % target.encode())
         await lab.configs.create(lab.context(), name, BLUE, text, is_template=True)
@@ -80,7 +82,9 @@ async def test_rollback_error_explains_that_the_previous_spec_uses_a_forbidden_s
 
 
 @pytest.mark.parametrize(("own", "other"), [(BLUE, RED), (RED, BLUE)], ids=["member", "deployer"])
-async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, own, other):
+async def test_operator_cannot_give_away_a_secret_or_service_by_changing_its_labels(
+    lab, team, own, other
+):
     who = team.get_principal("ann") if own is BLUE else DEPLOYER
     await lab.create_service("web", labels=other)
     await lab.services.update(lab.context(), "web", build_service_draft("web", labels=own))
@@ -99,7 +103,7 @@ async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, ow
     assert len(messages) == 1
 
 
-async def test_used_and_reserved_service_names_get_the_same_refusal(lab, team):
+async def test_name_conflict_error_does_not_reveal_whether_the_service_was_removed(lab, team):
     """A service's name stays reserved after the service is removed. If the errors for a name in use
     and a reserved name differed, another team could try the name to learn whether the service still
     exists.

@@ -133,7 +133,7 @@ async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
     assert lab.tokens.list(AUDITOR)["tokens"] == []
 
 
-async def test_creating_a_join_token_reserved_for_a_label_reports_services_with_that_label(lab):
+async def test_creating_a_join_token_for_dedicated_nodes_lists_services_labelled_to_run_there(lab):
     await lab.create_service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)
@@ -159,7 +159,7 @@ async def test_audit_lists_the_labels_for_which_a_join_token_reserves_nodes(lab)
     ("store_format", "limit"),
     [(FIRST_FORMAT, {"drained": True}), (FORMAT_2, {"reserved_for": ["zone=pci"]})],
 )
-async def test_token_option_that_older_managers_would_ignore_is_refused(
+async def test_newly_introduced_token_option_is_refused_until_a_cluster_upgrade_is_finished(
     tmp_path, seed, store_format, limit
 ):
     async with open_sqlite_store(tmp_path, seed, store_format) as stores:

@@ -86,7 +86,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_existing_features_keep_working_until_a_store_format_upgrade_is_finished(
+async def test_existing_features_work_during_an_unfinished_cluster_upgrade(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
@@ -100,7 +100,7 @@ async def test_existing_features_keep_working_until_a_store_format_upgrade_is_fi
     require_format(lab.view, FORMAT_3, "a feature of format 3")
 
 
-def test_no_feature_check_uses_the_newest_format_constant() -> None:
+def test_features_require_a_fixed_store_format_rather_than_whichever_is_newest() -> None:
     """A feature must require a fixed store format. If it required `NEWEST_FORMAT`, it would stop
     working on existing stores whenever a release adds a format.
     """

@@ -133,7 +133,7 @@ CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_delivery_rule_has_its_specified_outcome_in_every_code_path(case: str):
+def test_every_code_path_applies_the_rules_on_which_nodes_may_receive_secrets(case: str):
     records, agent, expected = CASES[case]
     assert get_outcomes(records(), agent) == expected
 
@@ -145,16 +145,14 @@ def test_signing_policy_of_a_secret_does_not_apply_to_a_config_with_the_same_nam
 
 
 @pytest.mark.parametrize(("present", "fate"), [(None, "L"), ({"w1"}, "L"), (set(), "G")])
-def test_signing_policy_of_a_detached_secret_applies_while_the_node_may_still_have_a_copy(
-    present, fate
-):
+def test_image_signing_policy_of_a_secret_applies_as_long_as_a_node_may_have_a_copy(present, fate):
     assert (
         get_outcomes(build_view(ON_DB, WITHOUT_DB, RECEIPT), AgentFacts(False, present=present))
         == 5 * fate
     )
 
 
-def test_agent_that_checks_images_is_assumed_to_have_files_even_if_it_reports_none() -> None:
+def test_image_verifying_agent_is_assumed_to_have_secrets_even_if_it_reports_none() -> None:
     assert AgentFacts(True, present=set()).may_hold("w1")
 
 
@@ -174,7 +172,8 @@ def test_signing_policy_error_suggests_a_volume_only_for_a_direct_secret_request
     assert set(reasons.values()) == {delivery.NO_IMAGE_CHECK}
 
 
-def test_unknown_node_is_denied_its_files_but_still_appears_in_reports() -> None:
+def test_unknown_node_is_denied_secrets() -> None:
+    """A node that is missing from the store gets no files, but still appears in reports."""
     records = View(str.encode)
     records.put(Stored(TASK, 1, 1))
     assert get_outcomes(records) == "LLLLG"
@@ -183,7 +182,7 @@ def test_unknown_node_is_denied_its_files_but_still_appears_in_reports() -> None
     assert find_refusals(records, Path.SESSION, "n1", tasks=[other]).keys() == {"w2"}
 
 
-def test_delivery_rules_skip_ended_tasks_by_default() -> None:
+def test_permission_to_receive_secrets_is_checked_only_for_running_tasks_by_default() -> None:
     ended = replace(TASK, state=TaskState.SHUTDOWN)
     records = build_view(EVICTED, ended)
     assert delivery.running_tasks(records, "n1") == []
@@ -217,7 +216,7 @@ def test_node_is_denied_all_files_only_if_evicted_or_not_yet_readmitted_after_a_
         (ON_OTHER, False, False, True),
     ],
 )
-def test_delivery_rules_decide_whether_a_node_may_keep_or_receive_a_task(
+def test_tasks_are_placed_only_on_nodes_that_may_receive_their_secrets(
     changed, checks_images, is_taken, is_chosen
 ):
     records, pool = build_view(changed), NodePool()
@@ -227,17 +226,17 @@ def test_delivery_rules_decide_whether_a_node_may_keep_or_receive_a_task(
     assert delivery.select_nodes(needs, pool, {"n1"}) == ({"n1"} if is_chosen else set())
 
 
-def test_placement_chooses_only_among_the_nodes_that_it_was_given() -> None:
+def test_task_placement_selects_no_node_if_there_are_no_candidates() -> None:
     pool = NodePool()
     pool.add(NODE, True)
     assert delivery.select_nodes(Needs(confined=[DB], has_policy=True), pool, set()) == set()
 
 
-def test_placement_keeps_the_task_of_a_node_not_yet_readmitted_after_a_restore() -> None:
+def test_node_keeps_its_tasks_while_awaiting_admin_approval_after_a_restore() -> None:
     assert delivery.explain_unplaceable(Needs(), WAITING) == ""
 
 
-def test_node_restriction_of_a_detached_secret_applies_only_to_tasks_that_still_have_it() -> None:
+def test_secret_restricts_where_a_task_may_run_only_while_the_task_has_the_secret() -> None:
     records = build_view(CONFINED, WITHOUT_DB, HOLDS_DB)
     assert delivery.needs_of(records, WITHOUT_DB, TASK).confined == [CONFINED]
     assert delivery.needs_of(records, WITHOUT_DB).confined == []
@@ -249,7 +248,7 @@ def test_damaged_secret_stops_file_updates_only_for_services_that_use_it() -> No
     assert not delivery.is_service_frozen(build_view(), "w1")
 
 
-def test_service_without_labels_is_not_placed_on_a_reserved_node() -> None:
+def test_service_without_labels_is_not_placed_on_a_node_dedicated_to_a_label() -> None:
     pool = NodePool()
     pool.add(RESERVED, True)
     assert delivery.select_nodes(Needs(labels={}), pool, {"n1"}) == set()

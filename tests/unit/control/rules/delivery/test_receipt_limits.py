@@ -62,7 +62,7 @@ async def test_delivery_report_is_truncated_only_if_it_exceeds_the_size_limit(la
             assert limit - 1_000 < json_size(short) <= limit
 
 
-async def test_truncated_node_exposure_report_still_lists_every_version_that_may_be_valid(
+async def test_truncated_report_of_what_a_node_received_lists_every_secret_that_may_be_valid(
     lab: DispatchLab,
 ):
     whole, short = (lab.exposure.of_node(AUDITOR, "n1", max_bytes=limit) for limit in (None, 0))
@@ -75,7 +75,7 @@ async def test_truncated_node_exposure_report_still_lists_every_version_that_may
     assert {**short, "receipts": []} == {**whole, "receipts": []}
 
 
-async def test_truncated_delivery_report_prefers_versions_still_on_nodes_to_newer_ones(
+async def test_truncated_delivery_report_gives_priority_to_secret_versions_still_on_nodes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposure, "ROWS", 3)

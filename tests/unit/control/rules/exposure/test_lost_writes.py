@@ -72,7 +72,7 @@ async def node(stores):
     return await Node().start(lab)
 
 
-async def test_version_on_a_node_without_a_delivery_receipt_proves_that_the_store_lost_writes(node):
+async def test_store_data_loss_is_detected_if_a_node_has_a_secret_with_no_record_of_delivery(node):
     node.lab.clock.advance(2 * RECEIPT_RETENTION_S)
     await node.record_heartbeat()
     await node.lab.set_node_state(node.id, NodeState.READY)
@@ -113,7 +113,7 @@ async def test_version_pruned_from_the_history_of_a_secret_is_not_mistaken_for_d
     assert node.find_loss_by_files(node.key) is None
 
 
-async def test_files_that_a_node_had_before_rejoining_are_not_mistaken_for_data_loss(node):
+async def test_secrets_that_a_node_had_before_rejoining_raise_no_data_loss_alarm(node):
     node.lab.clock.advance(1)
     node.id = await node.lab.join("again")
     assert node.find_loss_by_files(node.key) is None
@@ -122,7 +122,7 @@ async def test_files_that_a_node_had_before_rejoining_are_not_mistaken_for_data_
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_unknown_version_on_a_node_proves_data_loss_unless_a_restore_explains_it(
+async def test_unknown_secret_version_from_before_a_restore_raises_no_data_loss_alarm(
     node, is_migration
 ):
     await begin_incarnation(node.lab, is_restore=not is_migration, is_complete=is_migration)
@@ -137,12 +137,12 @@ async def test_unknown_version_on_a_node_proves_data_loss_unless_a_restore_expla
     assert node.find_loss_by_files(VersionKey(node.key.secret_id, next_one)) == "version"
 
 
-async def test_node_that_saw_a_later_restore_is_not_taken_as_proof_of_data_loss(node):
+async def test_node_coming_from_a_restored_copy_of_the_cluster_raises_no_data_loss_alarm(node):
     node.seen = RevisionPair(node.seen.counter + 1, "d" * 26, 1)
     assert node.find_loss_by_files(UNKNOWN) is None
 
 
-async def test_unknown_certificate_proves_lost_writes_only_if_newer_than_the_store(node):
+async def test_store_data_loss_is_detected_if_a_node_has_a_recent_but_unrecorded_certificate(node):
     now_s = node.lab.clock.now_s()
     assert node.find_loss_by_certificate(now_s - 1) is None
     assert node.find_loss_by_certificate(now_s + 2) == "certificate"
