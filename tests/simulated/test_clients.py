@@ -49,7 +49,7 @@ def test_client_learns_other_managers_addresses_from_any_response(files):
     simulate(story, 1)
 
 
-def test_new_operators_commands_succeed_despite_a_partitioned_manager(files):
+def test_newly_enrolled_client_fails_over_from_a_partitioned_manager(files):
     async def story(cluster):
         with cluster.cut_off("m1"):
             await asyncio.sleep(20)
@@ -63,7 +63,7 @@ def test_new_operators_commands_succeed_despite_a_partitioned_manager(files):
     simulate(story, 1)
 
 
-def test_client_can_rotate_a_new_secret_that_a_partitioned_manager_does_not_know_yet(files):
+def test_secret_can_be_created_and_rotated_while_one_manager_is_partitioned(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         addresses = tuple(manager.config.api_address for manager in cluster.managers.values())
@@ -78,7 +78,7 @@ def test_client_can_rotate_a_new_secret_that_a_partitioned_manager_does_not_know
 
 
 @pytest.mark.threat("T-141")
-def test_lagging_manager_refuses_a_service_label_for_which_a_node_was_just_reserved(files):
+def test_lagging_manager_enforces_a_restriction_just_added_through_another_manager(files):
     async def story(cluster):
         bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
@@ -93,7 +93,7 @@ def test_lagging_manager_refuses_a_service_label_for_which_a_node_was_just_reser
     simulate(story, 1)
 
 
-def test_lagging_manager_finds_a_just_created_secret_when_previewing_a_change_to_it(files):
+def test_lagging_manager_finds_a_secret_just_created_through_another_manager(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))

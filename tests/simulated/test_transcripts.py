@@ -15,7 +15,7 @@ COMMANDS = "# A claim.\n$ printf 'hello\\n'\n$ strongroom secret inspect\n"
 
 
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
-def test_commands_print_the_recorded_output(path):
+def test_cli_output_matches_the_recorded_transcripts(path):
     check_transcript(path)
 
 
@@ -46,7 +46,9 @@ def recording(tmp_path, monkeypatch):
         ("$ ", "# ", "has no strongroom command"),
     ],
 )
-def test_wrong_or_incomplete_transcript_fails(recording, old, new, message):
+def test_transcript_check_fails_if_the_recorded_cli_session_is_wrong_or_incomplete(
+    recording, old, new, message
+):
     recording.write_text(recording.read_text().replace(old, new))
     with pytest.raises(pytest.fail.Exception, match=message):
         check_transcript(recording)

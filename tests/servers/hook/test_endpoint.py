@@ -111,7 +111,9 @@ async def test_unreachable_endpoint_is_reported_with_its_address(server: HookSer
 
 
 @pytest.mark.threat("T-38")
-async def test_value_is_not_sent_to_server_with_wrong_certificate(server: HookServer) -> None:
+async def test_secret_is_not_sent_to_a_hook_server_that_fails_certificate_verification(
+    server: HookServer,
+):
     """No request is sent to a server with a certificate of another authority or for another
     host."""
     other_ca = server.directory / "stranger"

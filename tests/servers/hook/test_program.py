@@ -75,7 +75,7 @@ async def test_hook_program_receives_its_request_only_on_standard_input(
     assert all(path.startswith(("/dev/null", str(tmp_path))) for path in others), others
 
 
-async def test_hook_program_runs_with_a_core_size_limit_of_one_byte(
+async def test_hook_program_runs_with_a_resource_limit_that_prevents_core_dumps(
     hooks: HookDirectory, tmp_path: Path
 ):
     """A core dump would leak the passwords in a hook's memory. With a limit of 0, the kernel would
@@ -368,7 +368,7 @@ async def test_trial_run_of_a_rotation_hook_receives_no_secret_value(
         await hooks.test("party", "op1", "")
 
 
-def test_advised_command_removes_byte_order_mark_from_script(hooks: HookDirectory) -> None:
+def test_hook_script_with_a_byte_order_mark_is_reported_with_a_working_fix(hooks: HookDirectory):
     path = write_script(hooks, "exit 0")
     path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes())
     _name, _kind, problem = hooks.listed()[0]

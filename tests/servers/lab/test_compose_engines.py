@@ -90,7 +90,7 @@ def list_protections(project: dict, agent: str) -> list[bool]:
 
 
 @pytest.mark.threat("T-203")
-def test_any_engine_sh_disables_swap_protection_for_lab_but_not_for_small_cluster(clone: Path):
+def test_engine_compatibility_script_disables_swap_protection_only_for_the_lab(clone: Path):
     assert list_protections(resolve_compose(clone, "docker compose"), "node1") == [True] * 3
     small_cluster = resolve_compose(clone, f"{SMALL_CLUSTER} compose")
     assert run_shell(clone, ANY_ENGINE).returncode == 0
@@ -101,7 +101,7 @@ def test_any_engine_sh_disables_swap_protection_for_lab_but_not_for_small_cluste
 
 
 @pytest.mark.control("T-203", without="packaging/small-cluster/small-cluster")
-def test_small_cluster_would_lose_swap_protection_if_it_read_the_labs_settings(clone: Path) -> None:
+def test_small_cluster_setup_would_lose_swap_protection_if_it_shared_the_lab_settings(clone: Path):
     run_shell(clone, ANY_ENGINE)
     assert (
         list_protections(resolve_compose(clone, f"{SMALL_CLUSTER} compose"), "agent") == [True] * 3
@@ -154,7 +154,7 @@ def start_small_cluster(clone: Path, **variables: str) -> tuple[bool, str]:
         (NO_NOSWAP, "STRONGROOM_NOSWAP="),
     ],
 )
-def test_small_cluster_starts_without_memlock_or_noswap_only_if_the_user_opts_in(
+def test_starting_a_cluster_without_swap_protection_requires_an_explicit_setting(
     clone, engine, setting
 ):
     assert not start_small_cluster(clone, **engine)[0]
@@ -162,12 +162,12 @@ def test_small_cluster_starts_without_memlock_or_noswap_only_if_the_user_opts_in
     assert start_small_cluster(clone, **engine) == (True, "")
 
 
-def test_rootless_docker_is_refused_unless_a_small_cluster_already_exists_on_it(clone: Path):
+def test_rootless_docker_is_refused_only_for_new_installations(clone: Path):
     assert not start_small_cluster(clone, **ROOTLESS)[0]
     assert start_small_cluster(clone, **ROOTLESS, AGENT="0123abcd")[0]
 
 
-def test_missing_memlock_is_only_a_warning_if_a_compose_override_file_exists(clone: Path) -> None:
+def test_docker_without_memory_locking_is_tolerated_if_a_compose_override_file_exists(clone: Path):
     (clone / SETTINGS / "strongroom.override.yml").write_text("services: {}\n")
     is_built, messages = start_small_cluster(clone, **NO_MEMLOCK)
     assert is_built is True
@@ -189,7 +189,7 @@ def test_untested_container_engine_gets_warning(clone: Path, engine: str, named:
     assert named in messages
 
 
-def test_small_cluster_refuses_to_start_on_macos_unless_gnu_coreutils_are_installed(clone: Path):
+def test_cluster_setup_script_requires_gnu_coreutils_on_macos(clone: Path):
     add_program(clone, "uname", "#!/bin/sh\necho Darwin\n")
     realpath = f'#!/bin/sh\n[ "$1" != -m ] && exec {shutil.which("realpath")} "$@"\n'
     add_program(clone, "realpath", realpath)
@@ -259,7 +259,8 @@ def test_cli_wrapper_runs_a_command_on_the_host_only_if_it_needs_docker_or_ssh_k
     assert done.stdout == (words if is_on_host else "")
 
 
-def test_uninstall_warns_that_mounts_were_not_checked_if_its_docker_image_is_missing(clone):
+def test_uninstall_succeeds_with_a_warning_if_the_docker_image_is_missing(clone):
+    """Without the image, the script cannot check for leftover mounts."""
     if Path("/etc/docker/plugins/strongroom.spec").exists():
         pytest.skip("this machine has a spec file, for which the script would build the image")
     add_program(clone, "docker", '#!/bin/sh\n[ "$1" != image ]\n')

@@ -11,7 +11,7 @@ from strongroom.lab.tasks.leaks import kubernetes_manifest, leak
 ALPHABET = string.ascii_letters + string.digits + "-_"
 
 
-def test_scanner_finds_key_in_secret_manifest_but_not_in_job_manifest(tmp_path) -> None:
+def test_detect_secrets_finds_a_key_in_a_kubernetes_secret_but_misses_a_key_in_a_job(tmp_path):
     """A lab exercise hides random keys in two Kubernetes manifests, and tells students that
     detect-secrets finds only the one in the Secret. That must be true for any key, so the test
     tries every first character, and both low and high entropy.

@@ -110,7 +110,7 @@ async def test_elected_manager_assigns_services_to_nodes_and_gives_up_leadership
     assert "placement" not in await stores.engine.holders()
 
 
-async def test_leadership_of_background_jobs_is_acquired_again_after_a_failure(
+async def test_background_jobs_resume_after_a_storage_error(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     """One elected manager runs the background jobs, such as assigning services to nodes. If a
@@ -157,7 +157,7 @@ async def test_running_manager_holds_its_liveness_lease(
             await asyncio.sleep(0.01)
 
 
-async def test_restarted_manager_still_counts_as_alive_when_its_old_liveness_lease_ends(
+async def test_restarted_manager_still_counts_as_alive_when_its_pre_restart_lease_ends(
     lab: ControlLab, stores: StoreFixture
 ) -> None:
     name = ALIVE_PREFIX + "m1"
@@ -254,7 +254,7 @@ def high_slow_write_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_store_health_probe_of_an_idle_manager_writes_only_at_long_intervals(
+async def test_idle_manager_only_rarely_tests_whether_the_store_is_writable(
     stores: StoreFixture, probe: Writability
 ):
     assert await does_probe_write(probe)
@@ -275,7 +275,7 @@ async def test_every_store_health_probe_tries_a_write_while_the_disk_is_nearly_f
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_store_health_probe_tries_a_write_after_a_failed_commit(
+async def test_manager_tests_whether_the_store_is_writable_after_a_failed_commit(
     stores: StoreFixture, store: SealedStore, probe: Writability
 ) -> None:
     """Checking free disk space is not enough: only a write reveals an exceeded quota or a disk
@@ -313,7 +313,7 @@ async def test_idle_manager_notices_a_lost_quorum_at_once(
         (None, ("memberID:1 alarm:CORRUPT",), writability.ALARM),
     ],
 )
-async def test_readable_but_unwritable_store_is_reported(
+async def test_health_probe_detects_a_store_that_has_become_read_only(
     store: SealedStore,
     engine: FailingEngine,
     probe: Writability,

@@ -16,7 +16,7 @@ def measure_wal(root):
         return len(file.read(1 << 20).rstrip(b"\0"))
 
 
-async def test_infrequent_health_probes_fill_the_etcd_write_ahead_log_as_fast_as_frequent_ones(
+async def test_etcd_write_ahead_log_grows_at_a_similar_rate_with_rare_or_frequent_health_probes(
     tmp_path, seed, monkeypatch
 ):
     monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # tolerate a stall of the machine

@@ -64,7 +64,7 @@ def test_openapi_schema_includes_routes_not_yet_loaded(cases):
     assert "/v1/login" in build_applications(cases).create_join_api().openapi()["paths"]
 
 
-def test_create_once_helper_caches_one_object_per_manager(cases):
+def test_lazily_created_objects_are_cached_separately_for_each_manager(cases):
     first, second = (build_applications(cases).parts for _ in range(2))
     assert first.create_once(event_places) is first.create_once(event_places)
     assert first.create_once(event_places) is not second.create_once(event_places)

@@ -162,7 +162,7 @@ async def _join(manager: Lifecycle) -> None:
         pass
 
 
-async def test_leftover_marker_file_does_not_make_init_delete_an_existing_cluster(
+async def test_init_does_not_mistake_an_existing_cluster_for_leftovers_of_an_interrupted_init(
     config: Config,
 ):
     """`init` keeps a marker file while it runs. If a later `init` finds that marker but no root key

@@ -187,7 +187,7 @@ async def write_trimmed_history(
 
 
 @pytest.mark.parametrize("name", ["old", "gone", "later"])
-async def test_replayed_old_record_is_detected_after_trim(
+async def test_replacing_a_record_with_an_old_copy_is_detected_after_the_audit_log_is_trimmed(
     lab: StoreFixture, store: SealedStore, tmp_path: Path, name: str
 ) -> None:
     states = await write_trimmed_history(lab, store, tmp_path)
@@ -217,7 +217,7 @@ async def test_deleted_audit_record_after_checkpoint_is_detected(
     assert "audit" in await find_faults(lab)
 
 
-async def test_truncated_audit_log_is_detected_if_the_store_has_changes_that_the_log_lacks(
+async def test_deleting_the_audit_entry_of_the_latest_store_change_is_detected(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
@@ -229,7 +229,7 @@ async def test_truncated_audit_log_is_detected_if_the_store_has_changes_that_the
     assert Kind.NODE in await find_faults(lab)
 
 
-async def test_replayed_old_checkpoint_is_detected(
+async def test_replacing_the_audit_checkpoint_with_an_old_copy_is_detected(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
@@ -395,7 +395,7 @@ async def list_boot_ids(store: SealedStore) -> set[str]:
     return {stored.record.boot for stored in store.view.audit_streams.values()}
 
 
-async def test_audit_trim_drops_a_managers_hash_chains_after_a_restart_but_not_while_it_is_idle(
+async def test_audit_trim_stops_tracking_a_manager_process_only_after_the_process_has_ended(
     lab: StoreFixture, tmp_path: Path
 ) -> None:
     idle = await lab.open("m2", "idle")
@@ -415,7 +415,7 @@ async def test_audit_trim_drops_a_managers_hash_chains_after_a_restart_but_not_w
     assert {"idle", "second"} <= await list_boot_ids(second)
 
 
-async def test_trim_drops_audit_chains_of_removed_manager(
+async def test_audit_trim_stops_tracking_a_removed_manager(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     removed = ManagerRecord(
@@ -436,7 +436,7 @@ async def test_trim_drops_audit_chains_of_removed_manager(
     assert await find_faults(lab) == set()
 
 
-async def test_audit_log_growth_counts_only_records_added_since_the_last_trim(
+async def test_measured_audit_log_size_excludes_trimmed_records(
     lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     trim_here = build_trimmer(lab, store, tmp_path)
@@ -492,7 +492,7 @@ async def etcd_lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
         await lab.close()
 
 
-async def test_trim_on_etcd_exports_records_and_tampering_is_still_detected(
+async def test_tampering_with_etcd_is_still_detected_after_the_audit_log_is_trimmed(
     etcd_lab: StoreFixture, tmp_path: Path
 ) -> None:
     store = await etcd_lab.open()

@@ -193,7 +193,7 @@ async def test_rotation_needs_at_most_three_transactions_and_two_messages(
     assert counts.work <= 2_100
 
 
-async def test_rotation_to_100_nodes_batches_transactions_and_records(
+async def test_rotating_a_secret_on_100_nodes_needs_at_most_seven_transactions(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
     """A separate transaction for each node would make rotations slow in a large cluster. Each
@@ -245,7 +245,7 @@ async def test_repeated_audit_query_decrypts_no_record_again(
     assert again.opened == 0
 
 
-async def test_counting_engine_counts_transactions_reads_encryptions_and_calls(
+async def test_benchmark_counters_register_transactions_reads_encryptions_and_function_calls(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
     """A counter that always stayed at 0 would pass every upper limit in this file."""
@@ -292,7 +292,7 @@ async def test_agent_sessions_opened_concurrently_share_transactions(
     assert counts.work <= 400 * TOGETHER
 
 
-async def test_coroutine_counts_as_one_call_regardless_of_thread_timing(
+async def test_call_counter_counts_a_coroutine_once_however_often_it_resumes(
     lab: DispatchLab, engine: CountingEngine, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Python's profiler reports a call whenever a coroutine resumes, and how often a coroutine is

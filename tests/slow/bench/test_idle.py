@@ -18,7 +18,7 @@ def build_fake_system(name: str) -> SimpleNamespace:
     return SimpleNamespace(name=name, processes=lambda: {SERVER: [os.getpid()]})
 
 
-def test_quick_benchmark_of_idle_products_measures_memory_but_not_disk_writes() -> None:
+def test_idle_benchmark_in_quick_mode_measures_memory_but_not_disk_writes() -> None:
     rows = at_rest.measure_idle_systems(
         build_fake_system("ours"),
         build_fake_system("on SQLite"),
@@ -31,7 +31,7 @@ def test_quick_benchmark_of_idle_products_measures_memory_but_not_disk_writes() 
     assert "--full" in as_table([left_out])
 
 
-def test_quick_release_benchmark_says_why_it_does_not_measure_idle_disk_writes(capsys) -> None:
+def test_benchmark_in_quick_mode_explains_why_idle_disk_writes_are_not_measured(capsys) -> None:
     rows = list(release.measure([release.IDLE], SHORT))
     assert {row.name: row.n for row in rows} == {targets.IDLE_ON_SQLITE: 0, targets.IDLE_ON_ETCD: 0}
     print_progress(rows[0])

@@ -78,7 +78,7 @@ class FailoverSide(CountingSide):
         return self._seconds if work is Work.LOSE_LEADER else None
 
 
-def test_system_with_slow_failover_is_sampled_less_often_but_still_compared() -> None:
+def test_failover_benchmark_takes_fewer_samples_of_a_slow_system() -> None:
     sides = [FailoverSide("ours", 0.5), FailoverSide("quick", 3), FailoverSide("slow", 30)]
     rows = build_rows(sides, compare(sides, Amount(5, 5), 1, 7))
     assert [(row.value, row.n) for row in rows] == [(0.5, 7), (3, 7), (30, 3), (6, 7), (60, 3)]

@@ -58,7 +58,8 @@ def test_unknown_secret_name_suggests_secret_ls(admin):
     assert "\ndb " in admin.follow_advice("secret ls")
 
 
-def test_generate_flag_on_a_secret_without_a_generator_suggests_a_valid_generator(cluster, admin):
+def test_error_for_the_generate_flag_without_a_value_suggests_a_working_value(cluster, admin):
+    """The secret was set by hand, so it has no generator that the flag could default to."""
     admin.run_failing(1, "secret rotate db --generate")
     admin.run_ok("secret rotate db " + admin.extract_from_message(r"(--generate \w+),"))
     assert len(read_files(cluster)["db"]) == 32
@@ -110,9 +111,7 @@ def test_creating_an_existing_service_suggests_service_update(cluster, admin):
     assert read_files(cluster) == {"db": b"one", "key": b"new"}
 
 
-def test_flag_suggested_for_a_misspelt_secret_rm_flag_detaches_only_the_named_secret(
-    cluster, admin
-):
+def test_misspelt_flag_for_detaching_a_secret_gets_a_working_suggestion(cluster, admin):
     admin.run_ok("secret create key", b"other")
     admin.run_ok("service update web --secret-add key")
     admin.run_failing(2, "service update web --remove-secret db")
@@ -120,9 +119,7 @@ def test_flag_suggested_for_a_misspelt_secret_rm_flag_detaches_only_the_named_se
     assert read_files(cluster) == {"key": b"other"}
 
 
-def test_flag_suggested_for_a_misspelt_secret_add_flag_keeps_the_services_other_secrets(
-    cluster, admin
-):
+def test_misspelt_flag_for_attaching_a_secret_gets_a_working_suggestion(cluster, admin):
     admin.run_ok("secret create key", b"other")
     admin.run_failing(2, "service update web --add-secret key")
     admin.run_ok(f"service update web {admin.extract_from_message('did you mean `(.*?)`')} key")
@@ -145,7 +142,7 @@ def test_error_for_a_node_hostname_constraint_suggests_using_node_name(cluster, 
     assert read_files(cluster, "shop", node=1) == {"db": b"one"}
 
 
-def test_service_logs_suggests_how_to_enable_disabled_logs(admin):
+def test_asking_for_disabled_service_logs_suggests_how_to_enable_them(admin):
     admin.run_failing(1, "service logs web")
     admin.follow_advice("service update")
     assert admin.inspect("service", "web")["spec"]["logs"]
@@ -192,7 +189,7 @@ def test_vault_style_kv_put_suggests_secret_create_and_rotate(cluster, admin):
     assert read_files(cluster)["key"] == b"second"
 
 
-def test_get_command_suggests_secret_inspect_which_shows_no_value(admin):
+def test_unknown_command_get_suggests_secret_inspect(admin):
     admin.run_failing(2, "get db")
     shown = admin.follow_advice("secret inspect", NAME="db")
     assert "primary" in shown
@@ -257,7 +254,7 @@ def test_adding_an_existing_operator_suggests_how_to_get_a_new_token(admin, bob)
     assert bob.run_ok("secret ls -q") == ""
 
 
-def test_user_who_may_not_create_a_secret_is_advised_to_join_a_team_and_use_its_label(admin, bob):
+def test_user_who_may_not_create_a_secret_is_told_how_to_get_permission(admin, bob):
     admin.run_ok("team create shop --grant team=shop:control")
     bob.run_failing(3, line := "secret create key", b"new")
     admin.run_ok(bob.command("team update", TEAM="shop"))
@@ -275,7 +272,7 @@ def test_wrong_flag_for_removing_a_team_member_gets_a_working_suggestion(admin, 
     assert bob.run_ok("secret ls -q") == ""
 
 
-def test_operator_erased_by_reverting_to_a_snapshot_is_advised_to_enrol_again(
+def test_operator_erased_by_a_disk_snapshot_restore_is_advised_to_enrol_again(
     cluster, admin, request
 ):
     snapshot = Snapshot(cluster)

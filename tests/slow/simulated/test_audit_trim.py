@@ -37,7 +37,8 @@ def _run_audit(manager: ManagerProcess, verb: str, *arguments: str) -> str:
     return InProcessCommandLine(manager.base / "root").ok("audit", verb, *arguments, *socket)
 
 
-def test_cluster_restarts_cleanly_after_a_key_rotation_has_archived_old_audit_entries() -> None:
+def test_cluster_restarts_cleanly_after_old_audit_entries_are_archived() -> None:
+    """Rotating the store's encryption key archives the audit entries that the old key encrypted."""
     with simulated_cluster(managers=3, agents=1) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_031, "credential")

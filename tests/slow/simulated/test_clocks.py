@@ -150,7 +150,7 @@ def test_each_manager_uses_its_own_clock_if_no_majority_agrees_on_the_time(three
     ]
 
 
-def test_long_absent_manager_loses_its_vote_on_the_cluster_time(three, monkeypatch):
+def test_clock_of_a_long_offline_manager_no_longer_influences_the_cluster_time(three, monkeypatch):
     monkeypatch.setattr(clocks, "REMEMBER_S", 20)
     three.managers["m3"].stop()
     three.set_clock("m1", HOUR_S)
@@ -158,7 +158,7 @@ def test_long_absent_manager_loses_its_vote_on_the_cluster_time(three, monkeypat
     assert three.error_s("m1") == HOUR_S
 
 
-def test_rotation_right_after_all_clocks_jump_ahead_keeps_the_old_version_valid(three):
+def test_rotation_right_after_a_clock_jump_does_not_expire_the_old_secret_version_early(three):
     three.members.clock.move_calendar(2 * HOUR_S)
     three.rotate("1h")
     three.wait(20)
@@ -211,7 +211,7 @@ def test_status_warns_of_an_expiring_root_ca_until_ca_rotate(monkeypatch):
             assert "root authority" not in admin.run_ok("status")
 
 
-def test_scheduled_rotation_and_revocation_resume_after_the_clock_jumps_ahead_and_back(site):
+def test_scheduled_secret_rotation_continues_after_the_clock_jumps_ahead_and_back(site):
     site.admin.run_ok("secret update db --overlap 3m")
     site.skip(2 * PERIOD_S)
     second = site.node.read("web", "db")

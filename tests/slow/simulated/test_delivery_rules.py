@@ -314,9 +314,8 @@ def test_rules_that_withhold_secrets_from_a_node_are_enforced_on_every_delivery_
 
 
 @pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
-def test_disabling_any_secret_delivery_rule_changes_the_outcome_of_a_test_case(
-    rule, seed, monkeypatch
-):
+def test_every_secret_delivery_rule_is_covered_by_a_test_case(rule, seed, monkeypatch):
+    """Disabling a rule must change the outcome of its test case."""
     monkeypatch.setattr(delivery, "RULES", [other for other in delivery.RULES if other is not rule])
     case, cells = CELLS_OF_RULES[type(rule).__name__]
     changed = observe_delivery(case, seed)._asdict().items() - TABLE[case]._asdict().items()

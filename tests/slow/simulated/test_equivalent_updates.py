@@ -22,9 +22,8 @@ SAME = (
 )
 
 
-def test_service_update_that_only_respells_or_reorders_flags_keeps_the_rollback_target(
-    cluster, admin
-):
+def test_service_rollback_skips_an_update_that_changed_nothing(cluster, admin):
+    """An update that only respells or reorders flags does not count as a change."""
     for name in (
         "secret create new",
         "secret create key",

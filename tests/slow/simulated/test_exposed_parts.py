@@ -54,7 +54,7 @@ def describe_url_file(admin):
     return {key: file[key] for key in ("mode", "on_lease_loss", "lease_s")}
 
 
-def test_operator_is_warned_not_to_replace_parts_of_a_leaked_url_with_random_values(admin):
+def test_advice_for_a_leaked_connection_url_warns_against_generating_a_random_replacement(admin):
     rows = admin.shell.json("node", "evict", "n1", "--rotate")["secrets"]
     details = [row["detail"] for row in rows if row["outcome"] == "must be rotated"]
     lines = [line for line in admin.run_ok("status").splitlines() if "must be rotated" in line]
@@ -63,9 +63,7 @@ def test_operator_is_warned_not_to_replace_parts_of_a_leaked_url_with_random_val
         assert "check it for credentials, and never generate it" in advice
 
 
-def test_moving_harmless_url_parts_into_the_template_clears_the_leaked_secret_warning(
-    cluster, admin
-):
+def test_leak_warning_ends_once_harmless_url_text_is_no_longer_stored_as_a_secret(cluster, admin):
     _, show, create, update, remove = list_fixes(admin)
     before, template = describe_url_file(admin), admin.run_ok(show)
     for target, text in PARTS.items():
@@ -82,7 +80,7 @@ def test_moving_harmless_url_parts_into_the_template_clears_the_leaked_secret_wa
     assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
 
 
-def test_suggested_fix_for_a_leaked_url_keeps_an_unrelated_secret_with_a_similar_name(admin):
+def test_suggested_fix_for_a_leaked_url_leaves_unrelated_secrets_attached(admin):
     admin.run_ok("secret create URL.part1 -", b"unrelated")
     admin.run_ok("service update shop --secret-add source=URL.part1,target=own --detach")
     _, _, create, update, _ = list_fixes(admin)
@@ -93,7 +91,7 @@ def test_suggested_fix_for_a_leaked_url_keeps_an_unrelated_secret_with_a_similar
     assert {reference["target"] for reference in references} == {"PASSWORD", "URL", "own"}
 
 
-def test_suggested_rotation_of_part_of_a_leaked_url_updates_the_url_on_the_node(cluster, admin):
+def test_suggested_fix_for_a_leaked_connection_url_delivers_a_new_url_to_the_node(cluster, admin):
     (admin.home / "FILE").write_text("redis://other:")
     admin.run_ok(list_fixes(admin)[0])
     assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"

@@ -182,12 +182,12 @@ def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
     simulate(story, seed)
 
 
-def test_secret_file_with_a_lease_is_not_wiped_during_a_rolling_restart_of_managers(seed: int):
+def test_rolling_restart_of_managers_does_not_make_secret_files_expire(seed: int):
     simulate(restart_each_manager, seed)
 
 
 @pytest.mark.parametrize("returns", [True, False])
-def test_rollout_to_all_nodes_waits_for_nodes_whose_manager_became_unreachable(seed, returns):
+def test_rollout_waits_for_a_node_to_fail_over_from_an_unreachable_manager(seed, returns):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="card", body=SecretBytes(b"one")))
         own = await cluster.find_manager_of("n1")

@@ -30,7 +30,9 @@ def assert_logins_work(stage, replicas):
     assert not any(program.refused for program in replicas)
 
 
-def test_default_rotation_timeout_is_long_enough_for_programs_that_restart_slowly(stage, replicas):
+def test_default_rotation_timeout_is_long_enough_for_applications_that_restart_slowly(
+    stage, replicas
+):
     for program in replicas:
         program.drain_s = 28
     assert stage.run(f"{ROTATE} --timeout 5s").code == 4
@@ -42,7 +44,9 @@ def test_default_rotation_timeout_is_long_enough_for_programs_that_restart_slowl
     assert_logins_work(stage, replicas)
 
 
-def test_no_login_fails_when_manager_or_agent_fails_during_a_rotation(stage, replicas):
+def test_application_logins_keep_working_if_a_manager_or_agent_fails_during_a_rotation(
+    stage, replicas
+):
     for program in replicas:
         program.drain_s = 25
     for how, nodes in (("stopped", ["n2", "n3"]), ("stopped", []), ("isolated", [])):
@@ -72,7 +76,7 @@ def test_programs_can_log_in_although_their_nodes_were_offline_when_a_rotation_b
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-def test_rotate_exits_6_if_a_program_crashes_and_suggested_rollback_works(
+def test_rotation_that_crashes_an_application_fails_with_working_rollback_advice(
     stage, replicas, attempts
 ):
     for program in replicas:
@@ -99,9 +103,7 @@ def test_rotate_exits_6_if_a_program_crashes_and_suggested_rollback_works(
     assert_logins_work(stage, replicas)
 
 
-def test_old_password_stays_valid_across_reboots_while_programs_crash_on_the_new_one(
-    stage, replicas
-):
+def test_old_password_stays_valid_while_applications_crash_on_the_new_password(stage, replicas):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     assert stage.run(ROTATE).code == 6
@@ -120,7 +122,7 @@ def test_old_password_stays_valid_across_reboots_while_programs_crash_on_the_new
 
 
 @pytest.mark.parametrize("works", [False, True])
-def test_next_rotation_waits_until_crashed_programs_are_started_again(stage, replicas, works):
+def test_rotation_waits_for_crashed_applications_to_start_again(stage, replicas, works):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     assert stage.run(ROTATE).code == 6

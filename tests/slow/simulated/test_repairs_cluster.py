@@ -160,7 +160,7 @@ def test_suggested_fix_locks_out_an_operator_added_by_a_removed_admin(cluster, a
     friend.run_failing(3, "secret ls")
 
 
-def test_suggested_fix_delivers_a_secret_that_required_images_signed_by_a_deleted_team(
+def test_suggested_fix_resumes_secret_delivery_after_the_image_signing_team_is_deleted(
     cluster, admin
 ):
     admin.run_ok("team create release")

@@ -115,7 +115,8 @@ def test_suggested_fix_gives_all_services_a_valid_password_after_restoring_an_ol
 
 
 @pytest.mark.long
-def test_suggested_fix_replaces_a_password_that_neither_backup_nor_rebooted_node_has(site):
+def test_suggested_fix_restores_logins_if_no_copy_of_the_password_survives_a_restore(site):
+    """The password is newer than the backup, and a reboot erased the node's copy."""
     restore(site, ROTATE)
     admit_node(site)
     lost = site.node.read("web", "db")
@@ -170,7 +171,7 @@ def test_suggested_fix_reactivates_a_recovery_key_that_a_restore_disabled(site):
 
 
 @pytest.mark.long
-def test_restored_secret_still_requires_signed_images_after_an_admin_confirms_its_policy(site):
+def test_image_signing_policy_can_be_confirmed_unchanged_after_a_backup_restore(site):
     site.admin.run_ok("team create release")
     site.admin.run_ok("secret create key --signed-by release", b"value")
     restore(site)

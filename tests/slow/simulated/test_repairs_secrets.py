@@ -104,7 +104,7 @@ def test_suggested_fix_runs_a_queued_rotation_immediately(site):
     assert before not in site.party.accepted
 
 
-def test_status_explains_that_an_overdue_rotation_waits_for_a_node(site):
+def test_status_explains_that_a_rotation_is_overdue_because_a_node_is_offline(site):
     site.node.stop()
     site.wait(30)
     site.skip(PERIOD_S)
@@ -143,7 +143,7 @@ def test_suggested_fix_delivers_a_valid_password_if_the_current_one_was_revoked(
     assert_replaced(site)
 
 
-def test_advice_for_a_revoked_secret_version_shows_that_a_service_is_pinned_to_it(site):
+def test_status_advice_reveals_that_a_service_is_pinned_to_a_revoked_password(site):
     site.admin.run_ok("service create shop --secret source=db,version=1 --constraint node.name==n1")
     site.admin.run_ok("secret label db team=database")
     site.admin.run_ok("team create shop --grant team=shop:control")
@@ -156,7 +156,7 @@ def test_advice_for_a_revoked_secret_version_shows_that_a_service_is_pinned_to_i
     assert site.node.read("shop", "db") in site.party.accepted
 
 
-def test_suggested_command_identifies_extra_passwords_that_the_external_system_accepts(site):
+def test_status_advice_identifies_valid_database_passwords_not_managed_by_strongroom(site):
     site.party.result = HookResult(other_passwords=("5e884898",))
     site.admin.run_ok("secret rotate db --generate")
     assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()

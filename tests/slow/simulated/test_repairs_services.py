@@ -65,16 +65,15 @@ def attach_wrong_secret(admin, name):
 
 
 @pytest.mark.parametrize(("times", "on_failure"), [(1, "pause"), (2, "pause"), (1, "continue")])
-def test_suggested_fix_undoes_a_breaking_rotation_and_keeps_the_health_check(
-    web, admin, times, on_failure
-):
+def test_suggested_fix_repairs_a_service_broken_by_a_secret_rotation(web, admin, times, on_failure):
+    """The fix must undo the rotation and leave the service's health check in place."""
     for _ in range(times):
         admin.run_failing(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
 
 
-def test_suggested_fix_undoes_a_breaking_rotation_despite_a_later_service_update(web, admin):
+def test_suggested_fix_undoes_a_bad_secret_rotation_despite_a_later_service_update(web, admin):
     admin.run_failing(6, "secret rotate db", b"wrong")
     admin.run_ok("service update web --label-add tier=front --detach")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
@@ -82,9 +81,7 @@ def test_suggested_fix_undoes_a_breaking_rotation_despite_a_later_service_update
 
 
 @pytest.mark.parametrize("times", [1, 2])
-def test_suggested_fix_undoes_a_breaking_service_update_and_keeps_an_earlier_rotation(
-    web, admin, times
-):
+def test_suggested_fix_for_a_bad_service_update_does_not_undo_a_secret_rotation(web, admin, times):
     web.accepted.add(b"two")
     admin.run_ok("secret rotate db", b"two")
     web.accepted.remove(b"one")
@@ -94,7 +91,7 @@ def test_suggested_fix_undoes_a_breaking_service_update_and_keeps_an_earlier_rot
     assert_repaired(web, admin)
 
 
-def test_suggested_fix_undoes_a_breaking_service_update_whose_rollout_did_not_pause(web, admin):
+def test_suggested_fix_undoes_a_bad_service_update_that_was_set_to_continue_on_failure(web, admin):
     admin.run_ok("service update web --update-failure-action continue")
     attach_wrong_secret(admin, "other")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
@@ -116,7 +113,7 @@ def test_status_suggests_no_rollback_for_a_database_outage(web, admin, undone):
     assert "500" in advice.look()
 
 
-def test_status_suggests_no_rollback_for_a_damaged_stored_value(cluster, admin):
+def test_status_suggests_no_rollback_if_a_service_fails_because_a_secret_is_corrupt(cluster, admin):
     admin.run_ok("service update web --certificate")
     keyring = cluster.members.managers["m1"].serving().store.keyring
     value = value_id(admin.inspect("secret", "db")["id"], 1)
@@ -134,7 +131,7 @@ def test_status_does_not_suggest_removing_a_new_failing_health_check(unchecked, 
     assert "rollout resume" in Advice(admin.shell, Code.ROLLOUT_PAUSED).repairs[0]
 
 
-def test_rollback_of_a_secret_is_offered_only_to_those_who_control_it(cluster, web, admin):
+def test_secret_rollback_is_suggested_only_to_users_who_may_perform_it(cluster, web, admin):
     bob = ShellUser(InProcessCommandLine(cluster.base / "bob"))
     token = admin.run_ok("operator add bob --role member")
     bob.run_ok(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
@@ -163,7 +160,7 @@ def test_suggested_fix_resumes_a_manually_paused_rollout(cluster, admin):
     assert {node.read("web", "db") for node in cluster.agents} == {b"two"}
 
 
-def test_suggested_fix_restores_the_old_secret_if_a_program_crashes_on_the_new_one(cluster, admin):
+def test_suggested_fix_undoes_a_secret_rotation_that_crashes_an_application(cluster, admin):
     node, service_id = cluster.agents[0], admin.inspect("service", "web")["id"]
     admin.run_ok("service update web --label-add tier=front")
     program = RestartedProgram(node.base / "run", service_id, node.mount("web") / "db", bool)
@@ -189,7 +186,9 @@ def test_suggested_fix_gets_a_service_with_no_eligible_node_assigned_to_a_node(
     assert cluster.agents[0].read("shop", "db") == b"one"
 
 
-def test_suggested_fix_reassigns_a_service_to_the_node_where_its_program_still_runs(cluster, admin):
+def test_suggested_fix_moves_a_service_back_to_the_node_that_still_runs_the_application(
+    cluster, admin
+):
     home, other = cluster.agents[0], cluster.add_agent()
     home.stop()
     wait_until(lambda: other.read("web", "db"), "the task has moved", timeout_s=180)

@@ -84,7 +84,7 @@ async def create_retained_files(cluster):
     return web
 
 
-def test_task_moves_back_to_a_returning_node_whose_program_still_runs(seed):
+def test_service_moves_back_to_a_reconnected_node_that_still_runs_the_application(seed):
     async def story(cluster):
         web = await Web(cluster).create()
         for value in (b"two", b"three"):
@@ -101,7 +101,7 @@ def test_task_moves_back_to_a_returning_node_whose_program_still_runs(seed):
 
 
 @pytest.mark.parametrize("uses", [(Use.IDLE, Use.UNKNOWN), (Use.RUNNING, Use.RUNNING)])
-def test_reconnected_node_deletes_a_moved_services_files_if_it_no_longer_needs_them(seed, uses):
+def test_reconnected_node_deletes_unneeded_secret_files_of_a_service_that_moved_away(seed, uses):
     async def story(cluster):
         web = await Web(cluster).create()
         await web.fail_over(*uses)
@@ -111,7 +111,7 @@ def test_reconnected_node_deletes_a_moved_services_files_if_it_no_longer_needs_t
     simulate(story, seed)
 
 
-def test_returning_node_keeps_secret_files_across_restarts_until_its_task_moves_back(seed):
+def test_secret_files_left_on_a_node_after_a_failover_survive_agent_and_manager_restarts(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.rotate(b"two")
@@ -134,7 +134,7 @@ def test_returning_node_keeps_secret_files_across_restarts_until_its_task_moves_
     simulate(story, seed)
 
 
-def test_constraint_suggested_by_status_moves_a_task_back_to_its_original_node(seed):
+def test_status_suggests_a_working_way_to_move_a_service_back_after_a_failover(seed):
     async def story(cluster):
         web = await Web(cluster).create()
         await web.fail_over(Use.UNKNOWN, Use.IDLE)
@@ -148,7 +148,7 @@ def test_constraint_suggested_by_status_moves_a_task_back_to_its_original_node(s
     simulate(story, seed)
 
 
-def test_service_updates_apply_to_files_that_a_node_kept_after_the_service_moved_away(seed):
+def test_service_update_also_applies_to_secret_files_left_on_a_node_after_a_failover(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.update([ReferenceDraft(source="db", on_lease_loss="wipe", lease_s=30.0)])
@@ -169,7 +169,7 @@ def test_service_updates_apply_to_files_that_a_node_kept_after_the_service_moved
     simulate(story, seed)
 
 
-def test_evicting_a_returning_node_wipes_the_secrets_it_kept_and_flags_them_as_leaked(seed):
+def test_evicting_a_node_wipes_secret_files_left_there_after_a_failover(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         assert (await web.send(exposure.show_node_exposure(web.home)))["held"] == 2
@@ -182,7 +182,7 @@ def test_evicting_a_returning_node_wipes_the_secrets_it_kept_and_flags_them_as_l
     simulate(story, seed)
 
 
-def test_draining_or_restricting_a_node_deletes_the_files_it_kept_for_a_moved_service(seed):
+def test_draining_or_restricting_a_node_deletes_secret_files_left_there_after_a_failover(seed):
     async def drain(web, is_on):
         change = nodes.NodeChange(availability="drain" if is_on else "active")
         await web.send(nodes.update_node(web.home, body=change))
@@ -228,7 +228,7 @@ def test_draining_or_restricting_a_node_deletes_the_files_it_kept_for_a_moved_se
     simulate(story, seed)
 
 
-def test_removing_a_service_deletes_the_files_that_a_returning_node_kept(seed):
+def test_removing_a_service_deletes_secret_files_left_on_a_node_after_a_failover(seed):
     async def story(cluster):
         web = await create_retained_files(cluster)
         await web.send(services.remove_service("web"))

@@ -97,7 +97,7 @@ def claim_false_revision(site, agent):
 
 
 @pytest.mark.threat("T-26")
-def test_store_revert_is_detected_despite_an_isolated_manager():
+def test_disk_snapshot_restore_is_detected_while_one_manager_is_unreachable():
     with new_site(managers=3, agents=2) as site:
         site.type("secret create own -", b"one")
         site.type("service create shop --secret own --constraint node.name==n2")
@@ -116,7 +116,7 @@ def test_store_revert_is_detected_despite_an_isolated_manager():
 
 
 @pytest.mark.control("T-26", without="cluster/control/went_back.py::suspend_if_ahead")
-def test_node_loses_its_newer_files_if_revert_detection_is_disabled(monkeypatch):
+def test_undetected_disk_snapshot_restore_would_destroy_recent_secrets_on_a_node(monkeypatch):
     def files_after_a_revert():
         with new_site() as site:
             lose_changes(site)
@@ -129,7 +129,8 @@ def test_node_loses_its_newer_files_if_revert_detection_is_disabled(monkeypatch)
     assert files_after_a_revert() == (b"old", None)
 
 
-def test_client_that_has_seen_newer_data_than_the_reverted_store_is_told_how_to_continue(site):
+def test_cli_error_after_a_disk_snapshot_restore_says_how_to_continue(site):
+    """The client has seen newer data than the snapshot contains."""
     site.node.stop()
     snapshot = Snapshot(site.cluster)
     for number in range(30):
@@ -139,7 +140,8 @@ def test_client_that_has_seen_newer_data_than_the_reverted_store_is_told_how_to_
     assert site.type("secret ls -q").split() == ["db"]
 
 
-def test_secret_rotated_before_its_node_is_readmitted_after_a_revert_must_be_rotated_again(site):
+def test_secret_rotated_too_soon_after_a_disk_snapshot_restore_must_be_rotated_again(site):
+    """A rotation counts only once the node that holds the secret has been readmitted."""
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
@@ -151,7 +153,7 @@ def test_secret_rotated_before_its_node_is_readmitted_after_a_revert_must_be_rot
     site.store_lost_secrets()
 
 
-def test_store_revert_is_detected_despite_a_record_of_a_delivery_that_the_node_never_got(site):
+def test_disk_snapshot_restore_is_detected_despite_a_false_record_of_a_secret_delivery(site):
     lose_changes(site)
     site.type("secret rotate db - --detach", b"other bytes")
     # As the dead session does that a snapshot with memory brings back.
@@ -165,7 +167,7 @@ def test_store_revert_is_detected_despite_a_record_of_a_delivery_that_the_node_n
     site.store_lost_secrets()
 
 
-def test_revert_is_detected_when_a_node_reports_its_secret_versions_in_several_messages(
+def test_disk_snapshot_restore_is_detected_from_a_node_report_split_into_several_messages(
     site, monkeypatch
 ):
     lose_changes(site)
@@ -182,7 +184,7 @@ def test_revert_is_detected_when_a_node_reports_its_secret_versions_in_several_m
 
 
 @pytest.mark.parametrize("has_renewed", [False, True])
-def test_node_that_reconnects_late_after_a_store_revert_must_be_readmitted_separately(
+def test_each_affected_node_must_be_readmitted_separately_after_a_disk_snapshot_restore(
     two_nodes, has_renewed
 ):
     site, other = two_nodes, two_nodes.cluster.agents[1]
@@ -207,7 +209,9 @@ def test_node_that_reconnects_late_after_a_store_revert_must_be_readmitted_separ
     site.store_lost_secrets()
 
 
-def test_recovering_a_lost_secret_from_one_node_keeps_a_newer_value_on_another_node(two_nodes):
+def test_recovering_an_outdated_secret_value_does_not_overwrite_the_latest_value_on_a_node(
+    two_nodes,
+):
     site, late = two_nodes, two_nodes.cluster.agents[1]
     site.type("service create shop --secret db --constraint node.name==n2")
     snapshot = Snapshot(site.cluster)
@@ -234,7 +238,7 @@ def test_recovering_a_lost_secret_from_one_node_keeps_a_newer_value_on_another_n
     assert site.node.read("web", "db") == b"newest"
 
 
-def test_advice_to_recover_a_lost_secret_from_a_node_is_withdrawn_once_the_secret_leaks(two_nodes):
+def test_leaked_secret_is_not_suggested_for_recovery_after_a_disk_snapshot_restore(two_nodes):
     site = two_nodes
     site.type("service create shop --secret db --constraint node.name==n2")
     site.cluster.agents[1].stop()
@@ -249,7 +253,7 @@ def test_advice_to_recover_a_lost_secret_from_a_node_is_withdrawn_once_the_secre
     assert "export" not in site.lost()["db"]["detail"]
 
 
-def test_store_revert_is_detected_again_after_recovery_from_an_earlier_revert(site):
+def test_two_successive_disk_snapshot_restores_are_both_detected(site):
     for _ in range(2):
         lose_changes(site)
         site.node.start()
@@ -259,7 +263,7 @@ def test_store_revert_is_detected_again_after_recovery_from_an_earlier_revert(si
         site.type("secret rm key --drop-rollback")
 
 
-def test_node_keeps_its_newer_secrets_if_the_store_is_reverted_to_the_same_snapshot_twice(site):
+def test_node_keeps_its_secrets_if_a_manager_is_restored_twice_from_the_same_disk_snapshot(site):
     snapshot = lose_changes(site)
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
@@ -284,7 +288,7 @@ def test_token_from_node_trust_command_readmits_a_node_with_newer_data_than_the_
     site.store_lost_secrets()
 
 
-def test_revert_is_detected_when_a_node_renews_a_certificate_newer_than_the_snapshot(site):
+def test_renewing_a_certificate_unknown_to_the_store_reveals_a_disk_snapshot_restore(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -298,7 +302,7 @@ def test_revert_is_detected_when_a_node_renews_a_certificate_newer_than_the_snap
     site.store_lost_secrets()
 
 
-def test_store_revert_is_detected_even_if_the_clock_was_reverted_with_it(site):
+def test_disk_snapshot_restore_is_detected_even_if_the_clock_was_also_set_back(site):
     snapshot = Snapshot(site.cluster)
     site.cluster.members.clock.move_calendar(HOUR)
     site.change()
@@ -312,7 +316,7 @@ def test_store_revert_is_detected_even_if_the_clock_was_reverted_with_it(site):
     site.store_lost_secrets()
 
 
-def test_rebooted_node_gets_no_outdated_secret_from_a_reverted_store(site):
+def test_rebooted_node_gets_no_secrets_after_a_disk_snapshot_restore_until_readmitted(site):
     snapshot = Snapshot(site.cluster)
     for _ in range(10):
         site.type("secret rotate db -", b"lost")
@@ -343,7 +347,7 @@ def follows_the_schedule(site):
 
 
 @pytest.mark.threat("T-26")
-def test_node_falsely_reporting_a_store_revert_is_suspended_without_affecting_others(two_nodes):
+def test_false_report_of_a_disk_snapshot_restore_blocks_only_the_reporting_node(two_nodes):
     site, liar = two_nodes, two_nodes.cluster.agents[1]
     share_a_scheduled_secret(site)
     site.type(
@@ -374,9 +378,11 @@ def test_node_falsely_reporting_a_store_revert_is_suspended_without_affecting_ot
 @pytest.mark.control(
     "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_report"
 )
-def test_node_falsely_reporting_a_store_revert_would_block_rotations_if_it_were_waited_for(
+def test_false_report_of_a_disk_snapshot_restore_does_not_block_scheduled_rotations(
     monkeypatch,
 ):
+    """The second run shows that rotations would stop if they waited for the reporting node."""
+
     def others_go_on():
         with new_site(agents=2) as site:
             share_a_scheduled_secret(site)
@@ -389,7 +395,7 @@ def test_node_falsely_reporting_a_store_revert_would_block_rotations_if_it_were_
     assert not others_go_on()
 
 
-def test_node_suspended_twice_can_be_readmitted_despite_a_certificate_renewal_in_between(site):
+def test_node_can_be_readmitted_after_each_of_two_false_reports_of_a_disk_snapshot_restore(site):
     for _ in range(2):
         claim_false_revision(site, site.node)
         site.type("node admit n1")
@@ -400,7 +406,7 @@ def test_node_suspended_twice_can_be_readmitted_despite_a_certificate_renewal_in
     assert site.files()[0] == b"new"
 
 
-def test_node_falsely_reporting_a_store_revert_does_not_block_a_ca_rotation(two_nodes):
+def test_false_report_of_a_disk_snapshot_restore_does_not_block_a_ca_rotation(two_nodes):
     claim_false_revision(two_nodes, two_nodes.cluster.agents[1])
     two_nodes.cluster.agents[1].stop()
     two_nodes.type("ca rotate workload --detach")
@@ -411,7 +417,7 @@ def test_node_falsely_reporting_a_store_revert_does_not_block_a_ca_rotation(two_
 # No false alarm.
 
 
-def test_lagging_or_restarted_manager_is_not_mistaken_for_a_store_reverted_to_a_snapshot():
+def test_manager_lag_or_restart_is_not_mistaken_for_a_disk_snapshot_restore():
     with new_site(managers=3) as site:
         members = site.cluster.members
         for number in range(3):
@@ -434,7 +440,7 @@ def test_lagging_or_restarted_manager_is_not_mistaken_for_a_store_reverted_to_a_
         assert "node.ahead_of_store" not in {event.name for event in members.events}
 
 
-def test_attempt_to_use_a_nodes_superseded_certificate_does_not_suspend_the_node(site):
+def test_thief_with_an_old_node_certificate_cannot_lock_out_the_real_node(site):
     stolen = site.node.base / "stolen"
     site.node.stop()
     shutil.copytree(site.node.data_dir, stolen)

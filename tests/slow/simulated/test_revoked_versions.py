@@ -17,7 +17,7 @@ def find_commands(text):
 
 
 @pytest.mark.parametrize("has_hook", [True, False])
-def test_rollback_to_a_revoked_password_suggests_the_same_fix_as_the_status_command(site, has_hook):
+def test_rollback_to_a_revoked_password_says_how_to_make_logins_work_again(site, has_hook):
     site.admin.run_ok("secret rotate db --generate")
     if not has_hook:
         site.admin.run_ok("secret update db --no-rotate-every --no-hook")
@@ -35,7 +35,7 @@ def test_rollback_to_a_revoked_password_suggests_the_same_fix_as_the_status_comm
     assert "primary_revoked" not in site.findings()
 
 
-def test_error_for_a_destroyed_secret_version_does_not_suggest_a_revoked_version(site):
+def test_failed_rollback_does_not_suggest_rolling_back_to_a_revoked_password(site):
     for _ in range(2):
         site.admin.run_ok("secret rotate db --generate")
     site.admin.run_failing(1, "secret rollback db --to 1")
@@ -43,7 +43,7 @@ def test_error_for_a_destroyed_secret_version_does_not_suggest_a_revoked_version
     assert "roll back" not in site.admin.message
 
 
-def test_rotating_an_applications_encryption_key_suggests_no_rollback_to_the_revoked_key(site):
+def test_secret_rotation_does_not_suggest_rolling_back_to_a_revoked_encryption_key(site):
     site.admin.run_ok("secret label db read-once=key")
     site.admin.run_ok("secret rotate db --generate")
     assert "stored data may depend" in site.admin.message

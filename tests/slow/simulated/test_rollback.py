@@ -12,7 +12,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.simulation.cluster import simulate
 
 
-def test_offline_node_does_not_count_as_rolled_back_for_having_a_copy_of_the_old_value(seed):
+def test_offline_node_does_not_count_as_rolled_back_until_it_reconnects(seed):
+    """The node already has the old value in `key.previous`, which must not count as a rollback."""
+
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="key", body=SecretBytes(b"one")))
         references = [ReferenceDraft(source="key", previous=True)]

@@ -22,7 +22,9 @@ def test_scheduled_rotation_does_not_call_its_hook_while_the_only_node_is_offlin
 
 
 @pytest.mark.parametrize("is_node_late", [False, True])
-def test_manager_reverted_to_a_snapshot_does_not_start_a_scheduled_rotation(site, is_node_late):
+def test_manager_restored_from_a_disk_snapshot_does_not_start_a_scheduled_rotation(
+    site, is_node_late
+):
     snapshot = Snapshot(site.cluster)
     site.wait(10)
     site.admin.run_ok("secret rotate db --generate")

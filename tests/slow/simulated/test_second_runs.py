@@ -11,7 +11,7 @@ from tests.harness.simulation.processes import simulated_cluster
 
 
 @pytest.mark.parametrize("scene", SIMULATED)
-def test_repeating_a_command_has_the_outcome_listed_in_the_repetition_table(scene):
+def test_running_a_cli_command_twice_has_the_outcome_declared_for_that_command(scene):
     with simulated_cluster() as cluster, ExitStack() as stack:
         faults = run_scene(ObservedSimulation(cluster, stack), SIMULATED[scene])
     assert not faults, "\n".join(faults)

@@ -40,7 +40,9 @@ def test_tasks_of_a_down_node_move_after_a_grace_period(cluster: SimulatedCluste
 
 
 @pytest.mark.threat("T-112")
-def test_status_reports_a_node_until_it_acknowledges_its_updates(cluster: SimulatedCluster):
+def test_status_reports_a_node_that_stops_acknowledging_secret_deliveries(
+    cluster: SimulatedCluster,
+):
     def is_named() -> bool:
         findings = cluster.ok("GET", "/v1/status")["findings"]
         return any(

@@ -17,7 +17,7 @@ def read_files(cluster, service):
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_detaching_a_secret_or_config_matches_its_name_before_trying_file_names(
+def test_detaching_a_secret_or_config_prefers_a_match_by_name_to_a_match_by_file_name(
     cluster, admin, kind
 ):
     admin.run_ok(f"{kind} create key", b"old")
@@ -42,7 +42,9 @@ def test_secret_target_path_must_be_directly_inside_the_run_secrets_directory(cl
     assert read_files(cluster, "web") == {"db": b"one"}
 
 
-def test_replacing_a_services_secret_warns_if_its_file_options_are_dropped(cluster, admin):
+def test_service_update_warns_if_swapping_a_secret_drops_options_such_as_the_file_mode(
+    cluster, admin
+):
     admin.run_ok("secret create next", b"two")
     admin.run_ok("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
     (before,) = admin.inspect("service", "web")["spec"]["references"]

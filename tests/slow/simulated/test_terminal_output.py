@@ -154,7 +154,9 @@ def test_layout_tests_cover_every_list_and_inspect_command() -> None:
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_terminal_output_fits_the_width_and_has_no_unformatted_value(shell: Shell, width: int):
+def test_terminal_output_has_no_overlong_lines_or_raw_values_such_as_iso_timestamps(
+    shell: Shell, width: int
+):
     raw = re.compile(r"\dT\d\d:|spiffe://| \d+\.0$|: -$")
     lines = [(command, line) for command in READS for line in shell.screen(command, width=width)]
     assert [entry for entry in lines if len(entry[1]) > width or raw.search(entry[1])] == []

@@ -34,7 +34,7 @@ async def test_moving_an_operator_from_ldap_to_oidc_requires_specifying_the_oidc
     assert directory.get_access(login) is None
 
 
-async def test_operator_moved_from_ldap_to_oidc_is_recognised_by_the_configured_name_claim(
+async def test_operator_moved_from_ldap_to_oidc_is_matched_to_their_account_by_user_name(
     cluster, directory
 ):
     await directory.login("bob")

@@ -47,7 +47,7 @@ def test_userinfo_response_adds_claims_but_never_overrides_those_of_the_id_token
         ({"email_verified": True}, {"email": "a@x.org"}, False),
     ],
 )
-def test_email_is_verified_only_if_email_and_email_verified_claims_have_the_same_source(
+def test_id_token_and_userinfo_response_cannot_verify_each_others_email_address(
     own, userinfo, is_verified
 ):
     who = read_claims(own, userinfo)
@@ -55,7 +55,7 @@ def test_email_is_verified_only_if_email_and_email_verified_claims_have_the_same
     assert who.domain == ("x.org" if is_verified else "")
 
 
-def test_email_verified_claim_does_not_verify_a_user_name_taken_from_another_claim():
+def test_email_verified_claim_does_not_make_a_nickname_count_as_verified():
     claims = {"nick": "a@x.org", "email": "b@y.org", "email_verified": True}
     who = read_claims(claims, name_claim="nick")
     assert who.claim.verified is False

@@ -86,7 +86,9 @@ async def test_admin_can_relink_an_account_to_its_user_after_the_oidc_issuer_cha
     assert await log_in_as(cluster, "3", "caroline@example.com") == "carol-example.org"
 
 
-async def test_account_without_a_stored_name_claim_needs_approval_after_an_issuer_change(cluster):
+async def test_account_with_no_verified_email_on_record_needs_approval_after_an_issuer_change(
+    cluster,
+):
     await cluster.connect()
     for name in ("bob", "carol"):
         await cluster.login(name, email_verified=True)
@@ -128,7 +130,7 @@ async def test_users_keep_their_accounts_when_a_new_client_id_changes_their_oidc
     assert (await cluster.login("mallory", aud="new", oid="c"))["name"] == "mallory-example.org"
 
 
-async def test_error_messages_guide_an_admin_to_move_a_user_from_duplicate_to_original_account(
+async def test_error_messages_guide_an_admin_through_fixing_a_duplicate_account(
     cluster,
 ):
     await cluster.connect()
@@ -145,7 +147,7 @@ async def test_error_messages_guide_an_admin_to_move_a_user_from_duplicate_to_or
     assert await log_in_as(cluster, "1", "robert@example.org") == BOB
 
 
-async def test_login_after_a_restore_says_the_account_is_suspended_rather_than_removed(cluster):
+async def test_login_refused_after_a_backup_restore_says_how_to_reactivate_the_account(cluster):
     await cluster.connect()
     await cluster.login("bob")
     await cluster.replace_operator(replace(cluster.get_operator(BOB), removed_at=NOT_ADMITTED))

@@ -142,7 +142,7 @@ async def test_certificate_dated_in_the_future_is_replaced_once_the_clock_is_set
     assert leaf.not_valid_before_utc <= cluster.clock.now()
 
 
-async def test_certificate_renewal_that_failed_on_a_fast_clock_succeeds_once_it_is_corrected(
+async def test_certificate_renewal_works_again_after_a_fast_clock_is_corrected(
     cluster: InitialisedCluster,
 ) -> None:
     """A manager whose clock is ahead issues itself a certificate that TLS rejects as not yet valid.
@@ -187,7 +187,9 @@ async def test_changed_manager_address_is_stored_and_included_in_its_certificate
     assert certificate.contents is kept
 
 
-async def test_manager_record_tracks_configured_unlock_method(cluster: InitialisedCluster) -> None:
+async def test_changing_the_unlock_method_of_a_manager_is_recorded_in_the_store(
+    cluster: InitialisedCluster,
+):
     certificate = build_certificate(cluster)
     before = cluster.store.view.revision
     await certificate.ensure_fresh()

@@ -250,7 +250,7 @@ async def test_root_key_rotation_generates_another_key_if_the_only_copy_of_the_n
     assert cluster.store.root_key not in (lost, cluster.founding.contents.root_key)
 
 
-async def test_root_key_saved_on_disk_opens_the_store_throughout_two_consecutive_key_rotations(
+async def test_store_stays_decryptable_throughout_two_consecutive_root_key_rotations(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """A manager may fail to update its key file at the end of a root key rotation. The next
@@ -271,7 +271,7 @@ async def test_root_key_saved_on_disk_opens_the_store_throughout_two_consecutive
     assert len(cluster.store.view.root_keys) == 2
 
 
-async def test_root_key_can_be_rotated_again_at_once_after_removing_an_unlock_or_recovery_key(
+async def test_removing_an_unlock_or_recovery_key_lifts_the_rate_limit_on_root_key_rotation(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """A second request to rotate the root key within an hour is normally ignored as a mistake. But

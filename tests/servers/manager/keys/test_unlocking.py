@@ -83,7 +83,7 @@ async def test_manager_unlocks_when_key_file_appears_later(config: Config, tmp_p
         assert await fetch_reported_source(manager) == ("file", "file", True)
 
 
-async def test_unlock_command_is_retried_until_it_succeeds(config: Config, tmp_path: Path) -> None:
+async def test_auto_unlock_script_is_retried_until_it_succeeds(config: Config, tmp_path: Path):
     key, vault = await init_and_stop(config), tmp_path / "vault"
     command = write_script(tmp_path / "ask", f"exec cat {vault}")
     async with start_auto_unlock(replace(config, unlock_command=command)) as manager:
@@ -121,7 +121,7 @@ async def test_repeated_automatic_unlock_failure_is_logged_once(config: Config, 
 
 
 @pytest.mark.threat("T-95")
-async def test_unlock_command_output_is_not_in_logs_or_status(
+async def test_output_of_the_auto_unlock_script_appears_in_neither_logs_nor_status(
     config: Config, tmp_path: Path
 ) -> None:
     canary = "SRUNLK-1-canary"
@@ -135,7 +135,9 @@ async def test_unlock_command_output_is_not_in_logs_or_status(
     assert canary not in repr((logs, status))
 
 
-async def test_unlock_command_with_endless_output_fails(config: Config, tmp_path: Path) -> None:
+async def test_auto_unlock_fails_if_the_configured_script_prints_endless_output(
+    config: Config, tmp_path: Path
+):
     await init_and_stop(config)
     command = write_script(tmp_path / "ask", "exec yes")
     async with start_auto_unlock(replace(config, unlock_command=command)) as manager:
@@ -143,7 +145,7 @@ async def test_unlock_command_with_endless_output_fails(config: Config, tmp_path
 
 
 @pytest.mark.control("T-95", without="cluster/manager/keys/unlocking.py::check_program")
-async def test_unlock_command_in_world_writable_directory_is_not_run(
+async def test_auto_unlock_script_in_a_world_writable_directory_is_not_run(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await init_and_stop(config)

@@ -58,7 +58,9 @@ def can_open(path: Path, key: UnlockKey) -> bool:
     return True
 
 
-async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: InitialisedCluster) -> None:
+async def test_root_key_file_opens_with_an_added_unlock_key_but_not_with_a_removed_key(
+    cluster: InitialisedCluster,
+):
     path, following = cluster.config.seal_file, build_follower(cluster)
     (first,) = cluster.store.cluster.unlock_keys
     before = path.read_bytes()
@@ -127,7 +129,9 @@ async def restart_and_sync(directory: Path, key: UnlockKey) -> list[str]:
         return waiting
 
 
-def test_seal_file_opens_after_kill_between_any_two_writes(tmp_path: Path, seed: int) -> None:
+def test_manager_killed_while_its_unlock_key_is_being_replaced_can_still_be_unlocked(
+    tmp_path: Path, seed: int
+):
     """If a manager is killed while its unlock key is being replaced, the old or the new key must
     still work. The next start finishes the replacement.
     """

@@ -109,7 +109,7 @@ async def test_reply_to_a_replayed_join_request_is_encrypted_for_the_original_se
         await build_admission(cluster).admit(thief, "127.0.0.2")
 
 
-async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(
+async def test_joining_with_a_wrong_unlock_key_fails_without_using_up_the_join_token(
     cluster: InitialisedCluster,
 ) -> None:
     pair = hpke_keypair()

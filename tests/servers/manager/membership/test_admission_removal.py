@@ -120,7 +120,7 @@ async def test_etcd_member_of_a_removed_manager_is_removed_whether_it_is_dead_or
         await three.stores[0].barrier()
 
 
-async def test_removing_a_manager_spares_the_etcd_member_of_another_manager_at_the_same_address(
+async def test_removing_a_manager_does_not_remove_a_different_manager_with_the_same_address(
     three: ThreeMembers,
 ) -> None:
     await three.write_record("given-up", ManagerState.REMOVING, three.address(3))

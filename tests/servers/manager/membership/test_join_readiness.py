@@ -12,7 +12,7 @@ from strongroom.cluster.manager.membership.join_readiness import wait_until_list
 from strongroom.cluster.protocol.errors import Unavailable
 
 
-async def test_join_waits_for_liveness_record_of_new_manager(tmp_path: Path) -> None:
+async def test_join_waits_until_the_new_manager_is_listed_as_ready(tmp_path: Path) -> None:
     engine = await SqliteEngine.open(tmp_path / "store.db", Clock())
     try:
         await engine.campaign(f"{ALIVE_PREFIX}other", "other", 60)

@@ -234,7 +234,7 @@ def test_error_for_malformed_join_secrets_does_not_quote_them(
     assert CANARY not in str(refusal.value)
 
 
-def test_join_fails_if_secrets_cannot_be_decrypted(tmp_path: Path, seed: int) -> None:
+def test_join_fails_if_the_join_response_cannot_be_decrypted(tmp_path: Path, seed: int) -> None:
     manager = FakeManager(ClusterAuthority())
     manager.changed = {"sealed": "AAAA"}
     with pytest.raises(OpenFailed):

@@ -209,7 +209,7 @@ async def _decrypt_records(store: SealedStore) -> bytes:
 
 
 @pytest.mark.threat("T-133")
-async def test_old_keys_open_neither_restored_store_nor_its_backups(
+async def test_stolen_keys_cannot_decrypt_a_cluster_restored_with_new_cas(
     old: OldCluster, config: Config, tmp_path: Path
 ) -> None:
     stolen = old.lab.founded.store
@@ -247,7 +247,7 @@ async def test_old_keys_open_neither_restored_store_nor_its_backups(
 
 
 @pytest.mark.control("T-133", without="cluster/manager/recovery/new_authorities.py::RekeyedBackup")
-async def test_restore_without_new_authorities_flag_keeps_the_stolen_cas(
+async def test_restore_replaces_the_ca_keys_only_with_the_new_authorities_flag(
     old: OldCluster, config: Config
 ) -> None:
     stolen = [
@@ -299,7 +299,7 @@ async def test_secret_stays_flagged_as_compromised_until_it_gets_a_new_value(
         assert await rotate(b"fresh again") == ""
 
 
-async def test_pending_value_of_an_unfinished_rotation_is_flagged_as_compromised(
+async def test_restore_with_new_cas_marks_the_value_of_an_unfinished_rotation_as_leaked(
     old: OldCluster, config: Config
 ) -> None:
     store = old.lab.founded.store
@@ -318,7 +318,7 @@ async def test_pending_value_of_an_unfinished_rotation_is_flagged_as_compromised
     assert [version.exposed_by for version in pushed.versions] == [FORMER_MANAGER] * 2
 
 
-async def test_audit_detects_missing_record_after_keys_are_replaced(
+async def test_integrity_check_still_detects_a_deleted_record_after_a_restore_with_new_cas(
     old: OldCluster, config: Config
 ) -> None:
     """Records are stored under hashed names, which change when a restore replaces the cluster's
@@ -336,7 +336,7 @@ async def test_audit_detects_missing_record_after_keys_are_replaced(
 
 
 @pytest.mark.threat("T-134")
-async def test_replaced_keys_are_trusted_only_for_audit_data_older_than_the_restored_backup(
+async def test_keys_replaced_by_a_restore_cannot_authenticate_audit_data_newer_than_the_backup(
     old: OldCluster, config: Config, tmp_path: Path
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
@@ -387,7 +387,7 @@ async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> li
 @pytest.mark.control(
     "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
 )
-async def test_stolen_key_could_forge_new_audit_checkpoints_if_replaced_keys_stayed_trusted(
+async def test_stolen_key_could_forge_audit_checkpoints_if_it_stayed_trusted_after_a_restore(
     old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:

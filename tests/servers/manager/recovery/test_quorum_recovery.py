@@ -344,7 +344,7 @@ def test_quorum_recovery_works_on_an_independent_copy_of_the_etcd_data(
 
 
 @pytest.mark.parametrize("left", [("survivor",), ("survivor", "recovered"), ("recovered",)])
-def test_cleanup_deletes_the_files_of_an_unfinished_quorum_recovery(
+def test_leftover_files_of_an_unfinished_quorum_recovery_are_deleted(
     place: RecoveryDirectory, left: tuple[str, ...]
 ) -> None:
     for name in left:
@@ -372,7 +372,7 @@ def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("crash", range(5))
-def test_cleanup_completes_a_quorum_recovery_that_crashed_after_its_commit_point(
+def test_quorum_recovery_that_crashed_after_committing_can_be_completed(
     place: RecoveryDirectory, crash: int
 ) -> None:
     """Once a quorum recovery has committed to the recovered data, the cleanup after a crash must
@@ -391,7 +391,9 @@ def test_cleanup_completes_a_quorum_recovery_that_crashed_after_its_commit_point
 
 
 @pytest.mark.parametrize("left", ["survivor", "recovered"])
-def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, left: str) -> None:
+def test_undeletable_file_left_by_a_quorum_recovery_is_reported_with_its_path(
+    place: RecoveryDirectory, left: str
+):
     """A leftover path would block quorum recovery, so the operator must be told to remove it."""
     stubborn = place.config.engine_dir / left
     stubborn.write_text("no directory")
@@ -402,7 +404,7 @@ def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, l
     assert _list_engine_files(place) == {"member"}
 
 
-def test_incomplete_recovery_copy_is_not_used_even_if_the_original_data_is_missing(
+def test_half_copied_etcd_data_from_a_crashed_quorum_recovery_is_never_used(
     place: RecoveryDirectory,
 ):
     """Quorum recovery works on a copy of etcd's data, and a crash can leave that copy half written.
@@ -426,7 +428,9 @@ def test_lack_of_disk_space_is_reported_before_recovery_copies_any_data(
         place.require_space()
 
 
-def test_recovery_cleanup_does_nothing_without_an_etcd_data_directory(place: RecoveryDirectory):
+def test_deleting_quorum_recovery_leftovers_tolerates_a_missing_etcd_data_directory(
+    place: RecoveryDirectory,
+):
     shutil.rmtree(place.config.engine_dir)
     place.clean_up()
     assert not place.config.engine_dir.exists()

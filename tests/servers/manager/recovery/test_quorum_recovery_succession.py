@@ -156,9 +156,10 @@ async def test_recovery_is_refused_if_another_manager_already_recovered(
     assert five.addresses[1] not in loss.unreachable
 
 
-async def test_quorum_recovery_is_allowed_if_the_reachable_peer_is_in_the_same_etcd_cluster(
+async def test_quorum_recovery_is_allowed_if_two_of_five_managers_survive(
     five: Peers,
 ):
+    """The other survivor is still in the same etcd cluster, so it has not run a recovery itself."""
     await five.listen(five.addresses[1], OLD)
     loss = await inspect_loss(five.config(), five.build_engine())
     assert loss.own == five.addresses[0]
@@ -166,7 +167,9 @@ async def test_quorum_recovery_is_allowed_if_the_reachable_peer_is_in_the_same_e
     assert loss.unreachable == tuple(five.addresses[2:])
 
 
-async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -> None:
+async def test_check_for_a_missed_quorum_recovery_retries_until_the_local_etcd_responds(
+    five: Peers,
+):
     """A manager compares its own etcd's cluster id with that of its peers, to detect that the
     cluster was recovered without it. If it skipped this check when its etcd was slow to respond, it
     could serve outdated data.

@@ -71,7 +71,7 @@ def get_node_record(lab: BackupLab) -> NodeRecord:
 
 
 @pytest.mark.threat("T-85")
-async def test_readmitting_a_node_after_a_restore_trusts_the_certificate_it_presented(
+async def test_node_readmitted_after_a_restore_can_authenticate_with_its_existing_certificate(
     lab: BackupLab,
 ):
     node, enrolment, view = (

@@ -53,7 +53,7 @@ async def leave_revocation_pending(lab: BackupLab) -> None:
     ]
 
 
-async def test_restored_cluster_revokes_a_password_whose_revocation_was_pending_at_backup(
+async def test_pending_password_revocation_is_carried_out_after_a_backup_restore(
     lab: BackupLab, tmp_path: Path
 ):
     await leave_revocation_pending(lab)

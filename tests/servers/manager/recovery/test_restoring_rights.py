@@ -46,7 +46,7 @@ GIVE_NONE_ALONE = {
 }  # fmt: skip
 
 
-def test_every_record_kind_is_classified_as_granting_access_or_not():
+def test_every_type_of_store_record_is_classified_by_whether_it_grants_access():
     """Restoring a backup must not revive access that was withdrawn since. This test fails when a
     kind of store record is added, so that its author decides whether it grants access. If it does,
     the modules `waiting_rights` and `leftovers` must handle it.

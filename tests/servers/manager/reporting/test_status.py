@@ -134,7 +134,9 @@ async def test_joining_or_removed_manager_is_not_reported_unhealthy(
     assert not any(finding["level"] == "unhealthy" for finding in shown["findings"])
 
 
-async def test_status_warns_of_unlock_key_file(cluster: InitialisedCluster) -> None:
+async def test_status_warns_if_a_manager_unlocks_itself_from_a_key_file(
+    cluster: InitialisedCluster,
+):
     found = await fetch_findings(cluster, Path("/run/key"))
     assert any("unlocks by itself" in why and level == "weak" for why, level in found.items())
 
@@ -161,7 +163,7 @@ async def test_status_shows_unlock_method_of_each_manager(cluster: InitialisedCl
     assert {why.split()[0] for why in weak} == {"m1", "m4"}
 
 
-async def test_status_is_unhealthy_if_a_node_has_connected_to_a_newer_copy_of_the_cluster(
+async def test_status_is_unhealthy_if_a_node_reports_that_the_cluster_has_been_superseded(
     cluster: InitialisedCluster,
 ) -> None:
     await write_records(cluster, build_node_record("n1"))
@@ -423,7 +425,7 @@ async def test_only_authorised_callers_see_which_secrets_an_evicted_node_had(
     ]
 
 
-async def test_expiring_versions_are_shown_only_to_authorised_callers(
+async def test_secret_expiry_warnings_are_shown_only_to_authorised_callers(
     cluster: InitialisedCluster,
 ) -> None:
     """`status` warns seven days before a secret expires, and the warning reveals the secret's name.
@@ -462,9 +464,10 @@ async def test_expiring_versions_are_shown_only_to_authorised_callers(
 
 @pytest.mark.threat("T-67")
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.ADMIN])
-async def test_status_cost_does_not_grow_with_secrets_that_are_inaccessible_or_never_expire(
+async def test_status_does_not_get_slower_with_many_secrets_that_need_no_warning(
     cluster: InitialisedCluster, role: Role
 ) -> None:
+    """The secrets never expire, and the deployer has no access to them."""
     labels = {"team": "red"} if role is Role.DEPLOYER else {}
     status, dan = build_status(cluster), operator("dan", role, **labels)
     run: list[int] = []
@@ -481,7 +484,7 @@ async def test_status_cost_does_not_grow_with_secrets_that_are_inaccessible_or_n
     assert many - few < 100
 
 
-async def test_status_reports_a_manager_whose_address_differs_from_its_stored_address(
+async def test_status_reports_a_manager_that_no_longer_uses_its_registered_address(
     cluster: InitialisedCluster,
 ) -> None:
     """A mismatch matters because agents and operators still connect to the stored address."""

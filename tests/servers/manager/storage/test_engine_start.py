@@ -57,13 +57,13 @@ async def test_damaged_etcd_data_is_reported(member: RunningMember) -> None:
     assert "crc mismatch" in settings.log_path.read_text()
 
 
-async def test_etcd_that_stopped_only_once_is_not_reported_as_damaged(member: RunningMember):
+async def test_single_etcd_crash_is_not_reported_as_data_corruption(member: RunningMember):
     await member.kill()
     assert set(await collect_progress(member, "engine")) == {"waiting for the engine"}
     assert not member.member.keeps_failing
 
 
-async def test_progress_message_caps_the_count_of_reachable_managers_at_the_quorum_size(
+async def test_waiting_for_quorum_message_never_counts_more_managers_than_are_needed(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def all_three(_started: StartedEngine) -> tuple[int, int]:

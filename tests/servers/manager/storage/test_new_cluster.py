@@ -58,7 +58,7 @@ def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     assert bundle.control == (b64decode(chain[1]),)
 
 
-def test_cluster_record_stores_verifier_of_unlock_key(
+def test_new_cluster_stores_a_value_for_verifying_the_unlock_key(
     founder: Founder, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     (cluster,) = (
@@ -69,7 +69,9 @@ def test_cluster_record_stores_verifier_of_unlock_key(
     assert cluster.unlock_verifier.reveal() == unlock_verifier(unlock_key)
 
 
-def test_first_manager_record_matches_seal_file(founder: Founder, unlock_key: UnlockKey) -> None:
+def test_new_cluster_records_the_id_and_certificate_serial_of_its_first_manager(
+    founder: Founder, unlock_key: UnlockKey
+):
     founding = create_cluster(founder, unlock_key)
     (manager,) = (record for record in founding.records if isinstance(record, ManagerRecord))
     assert manager.id == founding.contents.manager_id
@@ -117,7 +119,7 @@ def test_init_refuses_invalid_trust_domain_operator_or_csr(
         create_cluster(founder, unlock_key, **changes)
 
 
-def test_ca_for_service_certificates_is_the_only_intermediate_with_a_self_signed_copy(
+def test_intermediate_ca_for_services_also_gets_a_self_signed_certificate(
     founder: Founder, unlock_key: UnlockKey
 ) -> None:
     founding = create_cluster(founder, unlock_key, service_ttl_s=60.0)

@@ -77,7 +77,7 @@ async def test_active_directory_primary_group_grants_access_only_with_full_schem
 
 
 @pytest.mark.threat("T-162")
-async def test_user_with_only_a_primary_group_keeps_access_when_their_ou_becomes_unreadable(
+async def test_user_in_no_explicit_group_keeps_access_if_their_ldap_entry_becomes_unreadable(
     cluster, samba
 ):
     hidden, emptied = samba.add_unit("unseen"), samba.add_unit("left")
@@ -130,9 +130,8 @@ async def test_login_names_with_and_without_domain_count_as_the_same_user(cluste
             await cluster.login(name)
 
 
-async def test_login_with_domain_prefix_is_refused_if_user_lacks_the_configured_name_attribute(
-    cluster, samba
-):
+async def test_user_without_the_configured_name_attribute_cannot_log_in(cluster, samba):
+    """A domain prefix in the login name must not bypass this rule."""
     samba.change(samba.add_person("uma"), "add", "mail", "uma@example.net")
     samba.add_person("vic")
     await cluster.connect(name_attribute="mail")
@@ -194,7 +193,9 @@ async def test_a_deleted_account_loses_access(cluster, samba):
 
 
 @pytest.mark.threat("T-162")
-async def test_user_in_unreadable_ou_keeps_access_but_deleted_user_loses_it(cluster, samba):
+async def test_user_loses_access_if_their_ldap_entry_is_deleted_but_not_if_it_is_unreadable(
+    cluster, samba
+):
     hidden, emptied = samba.add_unit("hidden"), samba.add_unit("emptied")
     ivy, jack = samba.add_person("ivy", hidden), samba.add_person("jack", emptied)
     await cluster.add_team("ops", samba.add_group("Ops", ivy, jack))

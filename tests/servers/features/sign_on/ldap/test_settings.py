@@ -161,7 +161,9 @@ async def test_group_dn_with_extra_spaces_is_refused_and_error_shows_the_correct
         await cluster.connect(required_groups=[group.replace(" ", "  ")])
 
 
-async def test_a_group_whose_members_cannot_all_be_listed_is_accepted(cluster, monkeypatch):
+async def test_ldap_group_can_be_configured_even_if_its_members_cannot_all_be_listed(
+    cluster, monkeypatch
+):
     server = cluster.server
     gone = [f"uid=gone{number},{PEOPLE}" for number in range(10 * samples.SAMPLE_SIZE)]
     server.add_person("carol")
@@ -205,9 +207,10 @@ async def test_dry_run_of_new_settings_lists_users_who_would_lose_access_but_rev
 @pytest.mark.control("T-195", without="cluster/features/sign_on/ldap/subjects.py::_name_scope")
 @pytest.mark.parametrize("changed", ["id_attribute", "base"])
 @pytest.mark.parametrize("is_scoped", [True, False])
-async def test_user_with_same_ldap_id_cannot_take_over_an_account_after_search_settings_change(
+async def test_changing_the_ldap_search_base_or_id_attribute_allows_no_account_takeover(
     cluster, monkeypatch, changed, is_scoped
 ):
+    """After such a change, a different user may have the id that an account is linked to."""
     if not is_scoped:
         monkeypatch.setattr(subjects, "_name_scope", lambda *_: "")
     server = cluster.server
@@ -226,9 +229,10 @@ async def test_user_with_same_ldap_id_cannot_take_over_an_account_after_search_s
 
 
 @pytest.mark.threat("T-195")
-async def test_changing_user_filter_does_not_let_ldap_user_with_same_id_take_over_an_operator(
+async def test_changing_the_ldap_user_filter_allows_no_account_takeover(
     cluster,
 ):
+    """The new filter may match a different user with the id that an account is linked to."""
     add_account(cluster.server, "bob")
     await cluster.connect(person_filter="uid=bob", id_attribute="uidNumber")
     bob = await cluster.login("bob")
