@@ -177,7 +177,7 @@ entry_point.run(command, print, owns_process=True)
 """
 
 
-def test_cleanup_survives_a_second_sigterm_but_cannot_block_for_ever():
+def test_process_sent_sigterm_twice_still_cleans_up_and_exits():
     with start_script(f"exec python -c {shlex.quote(BLOCKED_CLEANUP)}") as process:
         assert wait_for_exit(process) == (-signal.SIGTERM, "cleaned\n", "")
 

@@ -198,7 +198,7 @@ def test_input_is_hidden_again_after_ctrl_z(shell, manager):
     assert not shell.has_leaked()
 
 
-def test_input_is_hidden_again_if_the_process_resumes_just_before_waiting_for_input(
+def test_hidden_prompt_still_works_if_a_signal_arrives_just_before_it_waits_for_input(
     shell, tmp_path
 ):
     (tmp_path / "pending.py").write_text(WITH_PENDING_SIGNAL)

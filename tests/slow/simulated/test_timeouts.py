@@ -108,7 +108,7 @@ def test_command_obeys_its_timeout_when_all_managers_are_frozen(
     assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
 
 
-def test_update_succeeds_with_a_warning_if_manager_freezes_while_a_restart_is_monitored(prepare):
+def test_command_only_warns_if_the_manager_freezes_after_the_update_is_applied(prepare):
     done = run_frozen(prepare("rotate none unchecked"), UPDATE, {"m1"}, after_s=4)
     assert done.code == 0
     assert "not yet proven" in done.stderr
@@ -138,7 +138,7 @@ def test_one_timeout_covers_all_rollouts_started_by_a_secret_import(prepare):
     assert run_until_timeout(trial, "secret import new.env --rotate").code == 4
 
 
-def test_slow_write_completes_although_the_timeout_is_zero(prepare):
+def test_zero_timeout_does_not_cancel_storing_a_rotated_secret(prepare):
     trial = prepare("rotate none unchecked")
     engine = trial.cluster.members.engine("m1")
     engine.switch(cut_off=True)
@@ -148,7 +148,7 @@ def test_slow_write_completes_although_the_timeout_is_zero(prepare):
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
-def test_write_fails_over_from_a_frozen_etcd_and_takes_effect_once(
+def test_rotation_is_stored_exactly_once_even_if_an_etcd_member_freezes(
     prepare, monkeypatch, is_applied
 ):
     trial = prepare("rotate none unchecked", 3)

@@ -38,7 +38,7 @@ IN_GATE = {
     "row",
     [pytest.param(row, marks=() if row in IN_GATE else pytest.mark.long) for row in map(str, ROWS)],
 )
-def test_commands_and_metrics_report_the_programs_real_state_after_a_change(prepare, row):
+def test_cli_and_metrics_report_whether_a_rollout_broke_the_application(prepare, row):
     trial = prepare(row)
     trial.judge()
     assert monitoring_agrees(trial.cluster, trial.shell)
@@ -52,7 +52,7 @@ def time_command(trial, line):
 @pytest.mark.parametrize(
     "row", ["rotate none process", "hook none process", "update none unchecked"]
 )
-def test_command_only_warns_if_it_times_out_before_a_restarted_program_is_proven_stable(
+def test_cli_only_warns_if_its_timeout_ends_while_it_watches_an_application_for_crashes(
     prepare, row
 ):
     trial = prepare(row)
@@ -67,7 +67,7 @@ def test_command_only_warns_if_it_times_out_before_a_restarted_program_is_proven
 
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("change", ["hook", "urgent-hook"])
-def test_only_urgent_rotation_revokes_old_password_before_restarted_program_proves_stable(
+def test_only_urgent_rotation_revokes_the_old_password_before_the_application_is_stable(
     prepare, change
 ):
     trial = prepare(f"{change} none process")
@@ -104,9 +104,7 @@ def test_service_rollback_to_a_compromised_secret_is_not_suggested(prepare):
     assert "service rollback web" not in done.stderr + trial.run_ok("status --format json")
 
 
-def test_repeating_a_service_update_keeps_failing_until_the_crashed_program_runs_again(
-    prepare, monkeypatch
-):
+def test_repeated_service_update_fails_until_the_crashed_application_recovers(prepare, monkeypatch):
     monkeypatch.setattr(rollouts, "MAX_FINISHED_ROLLOUTS", 1)
     trial = prepare("update crash unchecked")
     trial.run_ok(f"{CHANGES['update']} --detach")
@@ -138,7 +136,7 @@ def test_rollback_that_restarts_no_program_does_not_wait_for_a_health_check(prep
     assert took_s < 0.5
 
 
-def test_repeated_secret_import_does_not_wait_for_another_service_on_an_offline_node(prepare):
+def test_reimporting_unchanged_secrets_does_not_wait_for_an_unrelated_offline_node(prepare):
     trial = prepare("import none unchecked")
     trial.run_ok(CHANGES["import"])
     trial.cluster.add_agent().stop()
@@ -149,7 +147,8 @@ def test_repeated_secret_import_does_not_wait_for_another_service_on_an_offline_
     assert took_s < 1
 
 
-def test_secret_import_that_names_no_service_reports_a_crashed_program_only_with_a_timeout(prepare):
+def test_secret_import_reports_a_crashed_application_only_if_asked_to_wait(prepare):
+    """If an import specifies no service, it waits for applications only when given `--timeout`."""
     trial = prepare("import late-crash unchecked")
     line = "secret import new.env --prefix web- --rotate"
     assert [trial.run(line + flag).code for flag in (" --timeout 20s", "", " --timeout 20s")] == [
@@ -160,7 +159,8 @@ def test_secret_import_that_names_no_service_reports_a_crashed_program_only_with
 
 
 @pytest.mark.long
-def test_secret_import_succeeds_with_more_rotations_than_the_rollout_history_retains(prepare):
+def test_secret_import_can_rotate_200_secrets_at_once(prepare):
+    """Each rotation starts a rollout, and 200 rollouts are more than the rollout history keeps."""
     trial = prepare("import none unchecked")
     trial.program.drain_s = 28
     for value in ("old", "new"):
@@ -200,7 +200,7 @@ def test_status_check_fails_for_a_locked_manager(prepare):
     assert trial.run(f"{line} --check").code == 1
 
 
-def test_suggested_node_label_command_keeps_files_of_a_service_that_needs_the_old_label(prepare):
+def test_following_advice_to_relabel_a_node_does_not_remove_secrets_already_on_the_node(prepare):
     trial = prepare("rotate none unchecked")
     trial.run_ok("node update n1 --label-add team=red")
     trial.run_ok("service update web --constraint node.labels.team==red")

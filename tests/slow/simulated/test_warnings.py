@@ -10,7 +10,7 @@ from tests.harness.simulation.user import admin, cluster
 __all__ = ["admin", "cluster"]
 
 
-def test_team_update_removes_members_groups_and_grants_only_on_an_exact_match(admin):
+def test_team_update_removes_a_member_group_or_grant_only_if_it_is_spelled_exactly(admin):
     admin.run_ok("operator add alice --role member")
     entries = "--member alice:use --group 'Dev Ops:view' --grant env=shared:use"
     admin.run_ok(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")

@@ -143,7 +143,7 @@ def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp
     assert {suite: outcome for outcome, suite in found} == expected, output
 
 
-def test_every_module_in_the_preload_list_exists() -> None:
+def test_every_module_that_the_test_harness_preloads_exists() -> None:
     """To start programs quickly, tests fork a process that has already imported a list of modules.
     An outdated name in that list is silently skipped, so the tests would become slower without any
     error.

@@ -249,7 +249,7 @@ services:
 """
 
 
-def test_migrated_containers_still_log_in_after_secrets_are_merged_and_an_image_is_updated(machine):
+def test_database_logins_keep_working_when_compose_adopt_is_rerun_with_changes(machine):
     def await_logins(name, count):
         def have_logged_in():
             logs = (machine.ok(f"docker logs wiki-{service}-1") for service in ("web", "job"))
@@ -288,7 +288,7 @@ def test_migrated_containers_still_log_in_after_secrets_are_merged_and_an_image_
 
 
 @pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])
-def test_migrated_optional_compose_service_cannot_start_without_the_compose_override_file(compose):
+def test_migrated_service_in_a_compose_profile_refuses_to_start_without_the_override_file(compose):
     program = str(TOOLS.resolve() / compose) if "/" in compose else compose
     job = {"image": os.environ["BASE_IMAGE"], "command": "true", "network_mode": "none"}
     text = json.dumps({"services": {"job": {**job, "profiles": ["rare"]}}})

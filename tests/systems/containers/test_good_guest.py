@@ -125,7 +125,7 @@ def test_killed_agent_slows_down_docker_until_the_cluster_is_stopped_properly():
 
 
 @pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
-def test_container_would_start_without_secrets_if_the_plugin_denied_that_its_volume_exists():
+def test_docker_mounts_an_empty_volume_if_the_plugin_reports_a_secret_volume_as_missing():
     list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
     assert try_in_cluster_dir(list_files).returncode != 0
     run_in_cluster_dir(f"docker kill --signal HUP {STAND_IN}")
@@ -143,7 +143,7 @@ def test_starting_or_stopping_the_cluster_unblocks_docker_if_the_agent_container
         assert "app" in run_in_cluster_dir("timeout 50 docker volume ls --quiet").split()
 
 
-def test_cluster_stop_deletes_the_stale_plugin_socket_after_all_containers_were_removed():
+def test_stopping_the_cluster_deletes_a_plugin_socket_left_by_a_killed_agent():
     run_in_cluster_dir("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
     ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
     printed = stop_cluster()

@@ -98,7 +98,7 @@ def test_uninstalling_the_agent_refers_to_working_instructions_for_cleaning_up_d
     assert_only_neighbours_remain(host, "data")
 
 
-def test_documented_docker_cleanup_keeps_a_local_volume_named_like_a_former_secret_volume(host):
+def test_documented_removal_of_leftover_secret_volumes_spares_ordinary_docker_volumes(host):
     host.ok(f"{CREATE_VOLUME} reused && docker rm -f app")
     # Up to 0.7.0, the unit left its socket behind, as a killed agent in a container does.
     socket = "/run/docker/plugins/strongroom.sock"

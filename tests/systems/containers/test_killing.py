@@ -73,7 +73,9 @@ def test_killed_service_reads_its_secret_after_restarting(lab: ContainerLab, ser
     assert lab.digest_in_place(service) == before != ""
 
 
-def test_operator_container_keeps_its_access_after_a_kill(lab: ContainerLab) -> None:
+def test_operator_container_can_still_query_the_managers_after_a_kill_and_restart(
+    lab: ContainerLab,
+):
     lab.processes.kill("operator")
     start_container(lab, "operator")
     assert len(lab.managers_in_state("ready")) == 3

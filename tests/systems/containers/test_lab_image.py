@@ -307,7 +307,9 @@ def remove_terminal_flags(command: str) -> list[str]:
     ],
     ids=["docker-run", "lesson", "class"],
 )
-def test_manuals_commands_for_teaching_a_class_work(tmp_path, join, start, prompt, task) -> None:
+def test_documented_classroom_commands_let_a_student_join_and_solve_an_exercise(
+    tmp_path, join, start, prompt, task
+):
     run(
         *remove_terminal_flags(start), *join.split()
     )  # the volume keeps the key for the next container

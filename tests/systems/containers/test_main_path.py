@@ -129,7 +129,7 @@ def assert_stays_locked() -> None:
     assert read_state() == "locked"
 
 
-def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Stick) -> None:
+def test_following_the_cli_suggestions_moves_all_passwords_out_of_a_compose_project(stick: Stick):
     def type_in(line: str, directory: Path) -> list[str]:
         done = run_on_host("\n".join([*exports, line]), directory=directory)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
@@ -222,7 +222,7 @@ def test_automatic_unlock_stays_enabled_after_upgrading_and_restarting_the_clust
     wait_for_login()
 
 
-def test_status_reports_an_outdated_unlock_key_file_until_auto_unlock_is_set_up_again(stick: Stick):
+def test_status_warns_while_auto_unlock_is_configured_with_an_outdated_key(stick: Stick):
     maintain(f"strongroom key unlock rotate first --output {KEY}.new; mv {KEY}.new {KEY}")
     status = "strongroom status --format json || true"
     assert "unlock_key_invalid" in maintain(status)

@@ -24,7 +24,9 @@ def engine_restart() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("lab", "engine_restart")
-def test_lab_refuses_a_tag_moved_to_an_unsigned_image_and_runs_the_signed_image(tmp_path: Path):
+def test_signing_tutorial_shows_that_an_unsigned_image_is_refused_despite_a_trusted_tag(
+    tmp_path: Path,
+):
     results = []
     for command in read_page_commands(PLACE):
         typed = command.replace("/tmp/lab-", f"{tmp_path}/")

@@ -105,7 +105,7 @@ def site(machine):
     machine.ok("strongroom service rm web other; strongroom secret rm key")
 
 
-def test_each_sidecar_restarts_once_after_the_containers_whose_namespaces_it_shares(site):
+def test_rotation_restarts_containers_and_their_sidecars_in_dependency_order(site):
     # Docker replaces a name by the id, unless the container does not exist yet.
     site.create("named", "--network container:vpn")
     site.start(vpn=f"{VOLUME} --network bridge --ipc shareable", db=f"{VOLUME} --ipc shareable")
@@ -127,7 +127,8 @@ def test_each_sidecar_restarts_once_after_the_containers_whose_namespaces_it_sha
     site.assert_starts(**dict.fromkeys(site.ports, 2))
 
 
-def test_rotation_does_not_restart_a_sidecar_whose_shared_namespaces_stay_intact(site):
+def test_rotation_does_not_restart_sidecars_unnecessarily(site):
+    """A sidecar needs a restart only if a namespace that it shares is recreated."""
     site.start(
         owner="--ipc shareable",
         guest=f"{VOLUME} --network container:owner --ipc container:owner",
@@ -166,7 +167,7 @@ def test_pending_sidecar_restarts_survive_agent_crash_and_unreachable_docker(sit
     assert site.shares_memory("memory", "vpn")
 
 
-def test_sidecar_restarts_once_its_failed_main_container_is_started_by_hand(site):
+def test_manually_starting_a_failed_container_also_restarts_its_sidecar(site):
     site.start(vpn=VOLUME, client="--network container:vpn")
     site.machine.ok("docker exec vpn mv /usr/bin/python3 /python3")
     assert site.rotate().returncode == 6
@@ -179,7 +180,7 @@ def test_sidecar_restarts_once_its_failed_main_container_is_started_by_hand(site
     assert site.reaches("client", "vpn")
 
 
-def test_sidecar_restarts_again_when_its_main_container_crashes(site):
+def test_sidecar_is_restarted_if_its_main_container_crashes_just_after_a_rotation(site):
     site.start(vpn=f"{VOLUME} --restart always", client="--network container:vpn")
     site.rotate("--detach")
     site.assert_starts(vpn=2, client=2)

@@ -178,7 +178,7 @@ def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) ->
     site.ok("docker rm -f job")
 
 
-def test_running_container_keeps_its_secret_after_a_restore_loses_its_images_signature(
+def test_container_keeps_its_secret_after_restoring_a_backup_made_before_image_signing(
     site: DockerHost,
 ):
     site.ok("strongroom team update release --no-member alice")

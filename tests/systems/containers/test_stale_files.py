@@ -29,7 +29,7 @@ secrets:
 """
 
 
-def test_file_hidden_by_compose_secrets_is_reported_without_a_restart_loop(machine):
+def test_agent_reports_a_secret_file_that_is_shadowed_by_a_compose_secret(machine):
     machine.ok("strongroom secret create pw -", "first")
     machine.ok("strongroom service create shop --secret pw")
     (machine.directory / "on-disk").write_text("from the disk")

@@ -139,7 +139,7 @@ def test_compose_project_keeps_its_rotated_password_after_strongroom_is_uninstal
 
 
 @pytest.mark.threat("T-221")
-def test_uninstall_requires_unused_volumes_and_confirmation_and_resumes_after_a_kill():
+def test_uninstall_deletes_nothing_until_confirmed_and_can_resume_after_a_kill():
     ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")

@@ -112,7 +112,7 @@ def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> 
 
 
 @pytest.mark.parametrize("version", RELEASES)
-def test_compose_volume_options_are_unchanged_since_each_release(version: str) -> None:
+def test_compose_volume_options_match_those_of_every_earlier_release(version: str) -> None:
     """Users keep their Docker volumes when they upgrade Strongroom. If a volume's options in our
     Compose files changed, Compose would refuse the existing volume or keep its old options.
     """

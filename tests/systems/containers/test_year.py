@@ -172,7 +172,7 @@ def test_upgrade_from_0_4_0_increases_the_store_format_version(upgraded: Shop) -
     assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
 
-def test_upgrade_from_the_newest_release_installs_the_current_version(upgraded: Shop) -> None:
+def test_cli_reports_the_new_version_after_an_upgrade(upgraded: Shop) -> None:
     assert upgraded.type("strongroom --version").split() == ["strongroom", __version__]
 
 
@@ -280,7 +280,7 @@ def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop
 
 
 @pytest.mark.usefixtures("unattended")
-def test_node_keeps_its_newer_secrets_when_a_backup_is_restored_with_the_recovery_key(shop: Shop):
+def test_restore_with_the_recovery_key_does_not_roll_back_secrets_on_a_running_node(shop: Shop):
     back_up(shop)
     shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
     with shop.expect_no_disruption():
@@ -303,7 +303,7 @@ def test_node_keeps_its_newer_secrets_when_a_backup_is_restored_with_the_recover
 
 
 @pytest.mark.usefixtures("unattended")
-def test_restore_after_deleting_all_cluster_volumes_lists_containers_that_lost_secrets(shop: Shop):
+def test_restore_lists_the_containers_whose_secret_files_have_disappeared(shop: Shop):
     back_up(shop)
     shop.run_in_cluster_dir("./small-cluster compose down --volumes")
     printed = shop.run_in_cluster_dir(read_section_commands("small-cluster#restore")[0])

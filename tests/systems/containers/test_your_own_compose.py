@@ -230,7 +230,7 @@ def test_volume_create_refuses_an_invalid_mode() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_rotation_restarts_a_container_that_has_the_on_change_restart_option() -> None:
+def test_rotation_restarts_a_container_if_its_secret_volume_is_configured_to_do_so() -> None:
     """The option `on-change-restart` is for programs that read their secrets only at startup."""
     options = "-o service=web -o on-change-restart=true"
     admin = "cat /run/secrets/admin-password"
@@ -462,7 +462,7 @@ def assert_start_repairs(value: str) -> None:
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_small_cluster_recovers_after_lab_of_release_0_3_0_overwrote_its_manager_container():
+def test_small_cluster_can_be_repaired_after_an_old_lab_release_replaces_its_manager():
     manager = find_container("m1", SHARED)
     ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
     assert find_container("m1", SHARED) not in {manager, ""}
@@ -478,7 +478,7 @@ def test_small_cluster_recovers_after_the_compose_lab_overwrote_its_manager_cont
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_cluster_from_release_0_3_0_survives_removing_a_lab_in_the_same_compose_project() -> None:
+def test_small_cluster_can_be_restarted_after_deleting_a_lab_that_shares_its_project_name() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
     ok("./small-cluster compose stop agent")
     tutorial.follow_section("clean-up")

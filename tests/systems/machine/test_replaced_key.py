@@ -31,7 +31,7 @@ def show_other_faults_of_the_release(user):
     assert "strongroom-manager" in user.exhaust_memory()
 
 
-def test_stolen_disk_reveals_new_values_until_unlock_and_root_key_are_replaced(tmp_path):
+def test_leaked_unlock_key_exposes_new_secrets_until_the_root_key_is_also_replaced(tmp_path):
     replace_unlock_key, verify, *other_steps = read_page_commands(
         "upgrade#replace-a-key-that-was-on-the-disk"
     )

@@ -162,7 +162,7 @@ def get_status(site):
     return done.stdout + done.stderr
 
 
-def test_rotation_signals_each_container_once_without_the_docker_socket(site):
+def test_agent_needs_no_docker_socket_to_signal_containers_after_a_rotation(site):
     restart_agent(site, ())
     logs, users = start_neighbours(site, {"signal": "HUP"})
     site.ok("docker pause shop-paused-1")
@@ -209,7 +209,7 @@ def test_failed_container_start_fails_the_rotation_and_shows_in_status(site):
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding", 60)
 
 
-def test_restarted_agent_retries_failed_restarts_of_containers_that_are_still_running(site):
+def test_agent_keeps_retrying_a_failed_container_restart_even_after_an_agent_crash(site):
     restart_agent(site, ("--engine-socket", "/run/late.sock"))
     names = ("app", "stopped", "crashed", "by-hand")
     start_project(site, dict.fromkeys(names, USERS["app"]), RESTART)

@@ -10,7 +10,9 @@ from tests.harness.containers.stale_files import (
 )
 
 
-def test_container_with_a_stale_subpath_mount_is_reported_or_restarted(machine):
+def test_container_left_with_an_outdated_secret_by_a_subpath_mount_is_reported_or_restarted(
+    machine,
+):
     machine.ok("strongroom secret create key -", "first")
     machine.ok("strongroom service create web --secret key")
     for name, restart in (("manual", "false"), ("automatic", "true")):

@@ -170,7 +170,7 @@ def test_rerunning_the_start_command_makes_auto_unlock_use_a_replaced_key_file()
     assert "unlock_key_invalid" not in type_in(f"{START} --unlock file", status)
 
 
-def test_auto_unlock_warns_if_the_key_path_makes_it_mount_the_whole_run_directory():
+def test_enabling_auto_unlock_warns_if_a_container_would_see_the_whole_run_directory():
     place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
     ok(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")

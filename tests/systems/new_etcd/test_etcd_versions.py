@@ -25,7 +25,7 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("earlier", RELEASED, ids=str)
-def test_skipping_an_etcd_version_is_refused_on_data_of_an_earlier_release(
+def test_upgraded_manager_refuses_to_jump_from_etcd_3_4_to_3_6(
     earlier: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(

@@ -125,7 +125,7 @@ def test_suggested_decryption_command_imports_the_exact_values(user, name):
     assert "may not be the secret" not in errors
 
 
-def test_import_suggests_no_command_for_inline_ansible_vault_values(user):
+def test_import_refuses_inline_ansible_vault_values_without_suggesting_how_to_decrypt_them(user):
     encrypt = "ansible-vault encrypt_string --stdin-name password <plain"
     refusal = encrypt_and_import(user, "vars.yml", encrypt, "tiger")
     assert "no command is known" in refusal

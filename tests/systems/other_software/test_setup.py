@@ -225,7 +225,9 @@ def test_systemd_still_unlocks_the_manager_after_an_unlock_key_change_and_a_rest
         "--unlock-key-file unlock.key --new-authorities --engine etcd",
     ],
 )
-def test_restored_machine_gets_a_lost_nodes_secrets_only_with_the_replace_node_flag(venv, flags):
+def test_new_machine_inherits_the_secrets_of_a_dead_node_only_with_the_replace_node_flag(
+    venv, flags
+):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         deliver(m1)
@@ -264,7 +266,7 @@ def test_restored_machine_gets_a_lost_nodes_secrets_only_with_the_replace_node_f
         wait_for_file(new)
 
 
-def test_machine_that_replaced_the_wrong_node_can_switch_and_delete_that_nodes_secrets(venv):
+def test_giving_the_wrong_node_to_the_replace_node_flag_can_be_corrected(venv):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         m1.ok("strongroom token create --role worker --output token")
@@ -297,7 +299,7 @@ def test_machine_that_replaced_the_wrong_node_can_switch_and_delete_that_nodes_s
         wait_for_file(new)
 
 
-def test_commands_suggested_after_a_reinstallation_reconnect_the_node(venv):
+def test_setup_errors_explain_how_to_rejoin_after_a_node_or_manager_is_reinstalled(venv):
     machines = boot_machines(venv, m1="10.0.0.1", n1="10.0.0.11", again="10.0.0.12")
     with machines as (m1, n1, again):
         join_n1 = f"{SETUP} --name n1 --manager 10.0.0.1 --token-file token"
@@ -350,7 +352,7 @@ def test_commands_suggested_after_a_reinstallation_reconnect_the_node(venv):
         wait_for_file(again, b"of the new cluster")
 
 
-def test_library_update_restarts_a_manager_only_if_it_can_unlock_itself(machine):
+def test_openssl_update_restarts_the_manager_only_if_auto_unlock_is_enabled(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
     update = "sudo install /usr/lib/*/libssl.so.3 /usr/local/lib && sudo ldconfig -X"

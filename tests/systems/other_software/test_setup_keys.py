@@ -48,7 +48,7 @@ def interrupt_at(machine, command, method, patch="pass"):
     return done.stdout
 
 
-def test_setup_pipes_the_unlock_key_once_and_writes_it_to_no_file(machine):
+def test_setup_can_print_the_unlock_key_to_a_pipe_instead_of_saving_a_key_file(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     assert machine.ok(f"{setup} --dry-run") == ""
     assert "no cluster was created" in expect_refusal(machine, f"set -o pipefail; {setup} | true")
@@ -101,7 +101,7 @@ def test_setup_can_start_over_if_the_unlock_key_of_an_interrupted_run_is_lost(ma
     deliver(machine)
 
 
-def test_setup_advises_erasing_the_default_unlock_key_file_until_it_is_gone(machine):
+def test_setup_reminds_the_user_to_shred_an_unlock_key_left_on_disk(machine):
     report = machine.ok(f"{SETUP} --unlock person")
     assert find_key_files(machine) == ["/root/unlock.key"]
     (erase,) = re.findall("`(sudo shred .*?)`", report)

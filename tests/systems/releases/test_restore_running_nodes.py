@@ -10,7 +10,7 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("release", [V1, V2], ids=str)
-def test_old_agent_gets_no_updates_while_it_has_secrets_that_the_restored_backup_lacks(
+def test_legacy_agent_gets_no_updates_while_holding_secrets_missing_from_a_restored_backup(
     release: Release,
 ):
     with empty_cluster() as cluster:
@@ -43,7 +43,7 @@ def test_old_agent_gets_no_updates_while_it_has_secrets_that_the_restored_backup
         assert agent.read("late", "key") == b"\xff only here"
 
 
-def test_agent_of_release_0_3_0_gets_updates_but_keeps_a_secret_newer_than_restored_backup():
+def test_restore_does_not_roll_back_a_secret_on_an_agent_of_release_0_3_0():
     with empty_cluster() as cluster:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V3)

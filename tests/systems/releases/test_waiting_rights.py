@@ -91,7 +91,7 @@ def restore_newest(site: ReleaseCluster, release: Release) -> None:
         pytest.param((V4,), id="0.4.0"),
     ],
 )
-def test_access_rights_suspended_by_a_restore_stay_suspended_after_a_downgrade_or_upgrade(
+def test_access_rights_disabled_by_a_restore_stay_disabled_after_a_downgrade_or_upgrade(
     releases: tuple[Release, ...],
 ):
     with empty_cluster() as cluster:
@@ -127,7 +127,7 @@ def test_access_rights_suspended_by_a_restore_stay_suspended_after_a_downgrade_o
         assert admin.json("backup", "rights", "ls") == []
 
 
-def test_rights_reapproved_after_quorum_recovery_still_work_after_a_downgrade_to_0_2_0() -> None:
+def test_access_rights_approved_after_quorum_recovery_survive_a_downgrade() -> None:
     with empty_cluster("etcd") as cluster:
         site = create_rights(cluster)
         admin, (survivor,) = site.admin, cluster.managers

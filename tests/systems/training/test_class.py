@@ -149,7 +149,7 @@ def test_result_of_an_exercise_solved_offline_reaches_the_trainer_after_reconnec
     assert progress.missing.startswith("the third party still accepts a stolen key; ")
 
 
-def test_terminal_omits_the_ctf_flag_if_the_trainers_board_received_the_result(room, tmp_path):
+def test_solved_exercise_prints_no_ctf_flag_if_the_trainer_already_has_the_result(room, tmp_path):
     task = task_named("leaked-password")
 
     def enter(line: str) -> str:

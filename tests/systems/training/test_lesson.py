@@ -77,9 +77,7 @@ def test_exercise_is_solvable_without_root_and_warns_that_services_are_not_isola
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("rights", ["root", "ordinary", "no user namespaces"])
-def test_command_suggested_after_the_env_import_exercise_lists_the_delivered_secret_file(
-    programs, rights
-):
+def test_example_command_at_the_end_of_the_env_import_exercise_works(programs, rights):
     (command,) = re.findall(r"`(.*?)`", " ".join(task_named("move-it").lesson.split()))
     script = f"""
         strongroom secret import shop/.env

@@ -126,7 +126,7 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
     ],
 )
 @pytest.mark.usefixtures("signals")
-def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(
+def test_background_jobs_of_the_manager_do_not_spoil_the_tampered_record_exercise(
     place: LabSandbox, kind, engine
 ):
     """In this exercise, a student must find a corrupted record in the store. The manager's

@@ -39,7 +39,7 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
 
 
 @pytest.mark.needs_root
-def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
+def test_every_exercise_is_graded_correctly_even_if_the_student_is_slow() -> None:
     """Students take time, so grading must still be correct after an exercise has run for a minute.
     Waiting for each variant in turn would be slow, so this single test runs the variants in
     parallel.

@@ -250,7 +250,7 @@ def test_installation_of_release_0_7_0_keeps_working_after_an_upgrade():
         owner.live_through(an_upgrade_from_0_7_0)
 
 
-def test_restore_after_losing_all_nodes_ends_with_a_working_password():
+def test_application_can_log_in_after_all_machines_fail_and_a_backup_is_restored():
     """The database password is rotated after the backup, so the backup holds a password that no
     longer works. No node survives to report that rotation, but the restore procedure must still
     leave the application able to log in.

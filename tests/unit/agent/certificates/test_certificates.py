@@ -182,7 +182,7 @@ def test_certificate_with_zero_lifetime_causes_no_renewal_loop(cluster: ClusterA
     assert certificates.due(0.5) == []
 
 
-def test_enabling_or_disabling_certificate_counts_as_file_change() -> None:
+def test_enabling_or_disabling_a_service_certificate_marks_the_service_files_as_changed() -> None:
     """A service's programs are notified only of updates that count as file changes, and they must
     learn when a certificate appears or disappears.
     """

@@ -21,7 +21,7 @@ def directory(tmp_path, request):
     linux.unmount(str(tmp_path), linux.MNT_DETACH)
 
 
-def test_acl_grants_access_only_to_its_listed_user_and_group_until_it_is_reset(directory, tmp_path):
+def test_acl_lets_only_the_listed_user_and_group_read_a_directory(directory, tmp_path):
     def can_list(uid, gid):
         ids = {"user": uid, "group": gid, "extra_groups": []}
         return subprocess.call(["/bin/ls"], cwd=tmp_path, **ids) == 0

@@ -38,7 +38,7 @@ async def test_log_lines_over_the_rate_limit_are_suppressed_and_their_count_is_l
 
 @pytest.mark.threat("T-193")
 @pytest.mark.control("T-193", without="agent/host/bounded_log.py::BoundedLog")
-async def test_refused_requests_flood_log_only_if_rate_limit_is_disabled(sockets, monkeypatch):
+async def test_logging_of_refused_requests_is_rate_limited_per_service(sockets, monkeypatch):
     async def count_logged_refusals(service):
         with capture_logs() as lines:
             for _ in range(CALLS):

@@ -69,7 +69,7 @@ async def test_running_agent_keeps_its_mounted_secrets_when_it_moves_to_another_
     assert [path.name for path in data.path.rglob("*request*")] == []
 
 
-async def test_using_a_trust_token_resets_a_store_revision_that_an_attacker_inflated(
+async def test_rejoining_with_a_trust_token_resets_an_implausibly_high_revision_number(
     tmp_path: Path,
 ):
     data = DataDirectory(tmp_path / "data")
@@ -114,7 +114,7 @@ def test_node_with_expired_certificate_tries_its_configured_manager_before_saved
 
 
 @pytest.mark.needs_root
-async def test_agent_with_expired_certificate_rejoins_at_configured_manager(config) -> None:
+async def test_agent_renews_an_expired_certificate_at_the_manager_address_in_its_config(config):
     async with serve_peer(TrustingManager()) as manager:
         # The old manager had the same ports on another host.
         identity, data = manager.identity(), DataDirectory(config.data_dir)

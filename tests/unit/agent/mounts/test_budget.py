@@ -112,7 +112,7 @@ def test_new_service_is_refused_at_open_file_limit() -> None:
     assert budget.find_refusal("a", 2 * KIB) == ""
 
 
-def test_data_segment_ulimit_caps_secrets_in_agent_memory_but_not_mounted_files() -> None:
+def test_ulimit_lowers_the_budget_for_agent_memory_but_not_the_budget_for_tmpfs_files() -> None:
     script = (
         "from strongroom.agent.mounts.budget import NodeLimits as L; m = L.measure(None); "
         "print(m.staged_bytes, m.files_bytes)"

@@ -23,9 +23,7 @@ def erase(path):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_closing_the_eraser_empties_a_queued_file_unless_an_fcntl_lease_still_blocks_it(
-    tmp_path, is_released
-):
+def test_postponed_erasure_of_a_locked_file_is_tried_a_last_time_on_shutdown(tmp_path, is_released):
     (tmp_path / "db").write_bytes(b"value")
     with file_lease(tmp_path / "db") as reader:
         first, heir = erase(tmp_path / "db"), Eraser()

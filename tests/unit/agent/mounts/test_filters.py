@@ -60,7 +60,7 @@ def test_template_filter_error_includes_the_secret_name_but_not_its_value(filter
         assert refused.value.__context__.__context__ is None
 
 
-def test_error_for_a_dotted_json_field_name_advises_one_field_filter_per_level():
+def test_template_error_for_a_dotted_field_name_explains_how_to_read_nested_json():
     with pytest.raises(MountRefused, match="repeat `field` for each level"):
         apply_filters('field "a.b"', b'{"a": {"b": 1}}')
 
@@ -71,7 +71,7 @@ def test_chained_base64_filters_stop_at_size_limit():
 
 
 @pytest.mark.control("T-192", without="agent/mounts/rendering.py::MAX_FILTERED_BYTES")
-def test_filter_input_is_unbounded_only_if_size_limit_is_disabled(monkeypatch):
+def test_template_is_refused_if_its_filters_read_too_much_data(monkeypatch):
     text, value = '{{ secret "pw" | field "a" }}' * 100, b'{"a": 1%b}' % (b" " * 100_000)
     with pytest.raises(MountRefused, match="its filters read more than"):
         render(text, value)

@@ -72,7 +72,7 @@ def fail_with(error: int):
     return call
 
 
-def test_empty_directory_has_no_published_file_generation(generations: Generations) -> None:
+def test_empty_directory_is_reported_as_holding_no_secret_files(generations: Generations) -> None:
     generations.adopt()
     assert generations.current() is None
     assert generations.manifest() is None
@@ -96,9 +96,7 @@ def test_publishing_files_creates_a_numbered_directory_a_symlink_and_a_manifest(
     assert generations.is_complete() is complete
 
 
-def test_periodic_cleanup_deletes_a_directory_of_replaced_files_a_minute_after_finding_it(
-    generations, tmp_path
-):
+def test_old_versions_of_secret_files_are_deleted_after_a_minute(generations, tmp_path):
     publish(generations, build_file("db", b"old"), build_file("removed"))
     assert not generations.list_superseded()
     publish(generations, build_file("db", b"new"))
@@ -120,7 +118,7 @@ def test_periodic_cleanup_deletes_a_directory_of_replaced_files_a_minute_after_f
         (build_file("db", mode=0o400), {"link_unchanged": True}, False),
     ],
 )
-def test_publishing_reuses_an_old_file_only_if_its_content_and_mode_are_unchanged(
+def test_update_reuses_a_secret_file_only_if_its_content_and_mode_are_unchanged(
     generations, tmp_path: Path, after: PlainFile, options: dict, is_shared: bool
 ) -> None:
     publish(generations, build_file("db"))
@@ -172,9 +170,7 @@ def test_secret_files_get_the_requested_uid_and_gid_but_the_manifest_only_the_gi
     assert owners == [(UID, OTHER), (OTHER, GID), (UID, OTHER), (UID, OTHER)]
 
 
-def test_clearing_a_secrets_directory_closes_and_removes_everything_but_its_socket(
-    generations, tmp_path
-):
+def test_wiping_a_secrets_directory_leaves_only_the_agent_socket(generations, tmp_path):
     bind_socket(tmp_path / SOCKET)
     before = list_names(Path("/proc/self/fd"))
     publish(generations, build_file("db"))
@@ -224,7 +220,7 @@ def test_symlink_inside_a_generation_directory_is_never_followed(
 
 
 @pytest.mark.parametrize("kind", ["link", "file"])
-def test_clearing_a_mount_fails_if_a_link_poses_as_a_directory_of_secret_files(
+def test_wiping_a_mount_fails_rather_than_follow_a_link_out_of_the_mount(
     generations, tmp_path, tmp_path_factory, kind
 ):
     outside = tmp_path_factory.mktemp("outside")
@@ -307,7 +303,7 @@ def test_erased_file_is_overwritten_only_if_no_reader_has_it_open(
     assert value not in fillers
 
 
-def test_restarted_agent_keeps_published_file_generations_and_deletes_unfinished_ones(
+def test_restarted_agent_deletes_only_the_leftovers_of_an_interrupted_update(
     generations, directory, tmp_path
 ):
     publish(generations, build_file("db"))
@@ -322,7 +318,7 @@ def test_restarted_agent_keeps_published_file_generations_and_deletes_unfinished
     assert read_mode(tmp_path / "..2/..manifest") == 0o440
 
 
-def test_restarted_agent_deletes_files_left_by_an_interrupted_first_publish(
+def test_restarted_agent_empties_a_mount_whose_initial_delivery_was_interrupted(
     generations, tmp_path: Path
 ):
     (tmp_path / "..1").mkdir()
@@ -468,7 +464,7 @@ def test_restarted_agent_refuses_a_generation_directory_owned_by_another_user(
         generations.adopt()
 
 
-def test_restarted_agent_deletes_files_that_were_fully_written_but_never_published(
+def test_restarted_agent_deletes_secret_files_that_were_written_but_never_made_visible(
     generations, tmp_path
 ):
     publish(generations, build_file("db"))
@@ -556,7 +552,7 @@ def test_erased_file_still_gets_a_timestamp_update_to_wake_file_watchers(
 
 
 @pytest.mark.needs_root
-def test_closing_a_mount_empties_a_deleted_file_whose_fcntl_lease_was_released(
+def test_secret_file_that_was_locked_during_deletion_is_emptied_when_the_mount_is_closed(
     generations, tmp_path
 ):
     publish(generations, build_file("db"))

@@ -78,7 +78,9 @@ def test_files_are_published_as_hard_links_in_a_volume_with_the_recommended_moun
 
 
 @pytest.mark.parametrize("opening", OPENINGS)
-def test_other_users_never_open_files_even_if_they_can_enter_volume(path, opening, monkeypatch):
+def test_unrelated_user_cannot_open_secret_files_even_in_a_volume_with_loose_permissions(
+    path, opening, monkeypatch
+):
     mount, rename, opened = create_given_mount(path), os.rename, set()
     OPENINGS[opening](path)
 
@@ -142,7 +144,7 @@ def test_custom_file_owner_can_enter_mount_only_while_it_owns_a_file(path, owner
     assert list_openable(GUEST, path) == list_openable(GUEST, path / "..1") == set()
 
 
-def test_custom_file_owner_in_the_services_group_can_still_list_the_services_files(path):
+def test_owning_a_secret_file_does_not_cost_a_group_member_the_right_to_list_the_directory(path):
     create_kernel_mount(path).publish([build_guest_file(GUEST)])
     assert subprocess.check_output(["ls", path], user=GUEST, group=SERVICE) == b"guest\n"
 
@@ -275,7 +277,7 @@ def read_at_every_step(account, file, monkeypatch):
     ],
     ids=["user-to-group", "group-to-user", "removed", "added"],
 )
-def test_user_can_read_only_file_versions_that_it_owns_throughout_an_update(
+def test_changing_the_owner_and_value_of_a_file_never_shows_a_value_to_the_wrong_owner(
     path, monkeypatch, before, after, readable
 ):
     mount = create_kernel_mount(path)
@@ -287,7 +289,9 @@ def test_user_can_read_only_file_versions_that_it_owns_throughout_an_update(
 
 
 @pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
-def test_new_owner_can_read_file_as_soon_as_data_symlink_changes(path, monkeypatch, owner):
+def test_new_owner_of_a_secret_file_can_read_it_as_soon_as_the_update_is_visible(
+    path, monkeypatch, owner
+):
     """The agent publishes new secret files by switching the `..data` symlink, and a watching
     program reads them at once. If a file's new owner were given access only after the switch, that
     read would fail.
@@ -317,7 +321,7 @@ def test_new_file_owner_gets_no_access_if_the_file_update_fails(path, monkeypatc
     assert list_openable(GUEST, path) == set()
 
 
-def test_restarted_agent_tightens_directory_permissions_before_creating_hard_links(
+def test_restarted_agent_never_exposes_a_secret_while_repairing_a_world_accessible_mount(
     path, monkeypatch
 ):
     mount = create_kernel_mount(path)

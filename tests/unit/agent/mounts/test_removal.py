@@ -80,7 +80,7 @@ def test_mount_is_flagged_incomplete_while_one_of_its_templates_cannot_be_render
     assert is_complete(node)
 
 
-def test_removing_a_file_from_a_service_also_erases_old_copies_that_hold_another_secret(node, path):
+def test_removing_a_secret_file_erases_every_earlier_value_stored_under_its_name(node, path):
     assert node.apply(red(SWAPPED, API, template(SWAPPED)), s31=b"other") == ""
     assert find_value(path, b"hunter2") == {"..2/pw", "..2/app.json"}
     assert node.apply(red(API)) == ""
@@ -114,7 +114,7 @@ def test_new_lease_duration_applies_even_if_updating_the_services_files_fails(no
     assert node.read("api") == b"api key"
 
 
-def test_agent_erases_only_detached_secrets_if_a_service_update_is_too_large_to_send(node, path):
+def test_detached_secret_is_erased_even_if_the_service_update_is_too_large_to_deliver(node, path):
     placeholder = red(uid=-1, fault="too large")
     assert node.apply(placeholder)
     assert node.read("pw") == b"hunter2"
@@ -142,7 +142,7 @@ def test_secret_file_can_be_removed_from_a_mount_with_no_free_inodes(node, path)
 
 @pytest.mark.parametrize("remaining", [(red(API),), ()], ids=["detached", "service removed"])
 @pytest.mark.threat("T-211")
-def test_removed_file_is_unlinked_at_once_and_emptied_after_its_fcntl_lease_is_released(
+def test_locked_secret_file_is_deleted_at_once_and_emptied_when_the_lock_is_released(
     node, path, remaining
 ):
     with file_lease(path / "pw") as secret, file_lease(path / "api") as unrelated:
@@ -158,7 +158,7 @@ def test_removed_file_is_unlinked_at_once_and_emptied_after_its_fcntl_lease_is_r
 
 
 @pytest.mark.control("T-210", without="agent/mounts/removal.py::erase_detached")
-def test_detached_secret_cannot_be_read_from_a_directory_of_older_files(node, path, monkeypatch):
+def test_detaching_a_secret_leaves_no_copy_of_its_value_in_the_mount(node, path, monkeypatch):
     assert node.apply(red(API)) == ""
     assert find_value(path, b"hunter") == set()
     monkeypatch.setattr(removal, "erase_detached", lambda *_: {})

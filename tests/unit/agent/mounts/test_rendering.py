@@ -41,7 +41,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield made
 
 
-def test_secret_rotation_rerenders_a_template_without_the_manager_resending_the_template(
+def test_agent_rerenders_a_template_from_a_local_copy_when_a_secret_is_rotated(
     node: Node,
 ):
     """The agent keeps a template's source text in the service's mount, so it can render the
@@ -57,7 +57,7 @@ def test_secret_rotation_rerenders_a_template_without_the_manager_resending_the_
     assert node.table.mounted == {"id-red": third}
 
 
-def test_rendered_file_is_protected_like_secret_and_absent_from_manifest(node: Node) -> None:
+def test_rendered_template_is_protected_like_a_secret_file(node: Node) -> None:
     found = (node.config.mount_root / "red" / "app.json").stat()
     assert found.st_uid == 61_001
     assert found.st_gid == 61_001
@@ -88,7 +88,7 @@ def test_certificate_renewal_keeps_rendered_file(node: Node) -> None:
     assert node.read() == b'{"url": "two", "key": "key"}'
 
 
-def test_config_is_inserted_into_template_without_expansion(node: Node) -> None:
+def test_placeholders_in_a_config_are_not_expanded_when_a_template_includes_the_config(node: Node):
     """A template can include a config with `{{ config "NAME" }}`. Any placeholders in the included
     text are copied literally, even if that config is itself a template.
     """
@@ -179,7 +179,7 @@ def test_lease_expiry_wipes_rendered_file_together_with_its_secret(node: Node) -
     assert {entry.name for entry in directory.iterdir() if entry.name[0] != "."} == {"api"}
 
 
-def test_lease_expiry_keeps_rendered_file_that_uses_other_secret(node: Node) -> None:
+def test_rendered_template_survives_the_lease_expiry_of_an_unrelated_secret(node: Node) -> None:
     leased = replace(db(1), wipe_on_lease_loss=True)
     both = red(leased, API, template(API, target="b.txt", secret_id="c2"), template(leased, API))
     assert node.apply(both, c21=b'key={{ secret "api" }}') == ""
@@ -206,7 +206,9 @@ def test_lease_expiry_erases_only_the_expired_file_even_if_the_mount_is_nearly_f
     assert {f"{file.secret_id}1": node.read(file.target) for file in large} == values
 
 
-def test_rotation_rerenders_a_json_field_or_keeps_the_old_files_if_the_field_is_missing(node: Node):
+def test_rotated_json_secret_is_delivered_only_if_it_has_the_field_that_a_template_needs(
+    node: Node,
+):
     def rotate(version: int, value: bytes, **texts: bytes) -> str:
         service = red(db(version), template(db(version), version=2))
         return node.apply(service, **{f"s1{version}": value}, **texts)

@@ -40,7 +40,7 @@ def test_values_are_decrypted_inside_with_block_and_wiped_after_it() -> None:
             assert again[FIRST].reveal() == b"first"
 
 
-def test_secret_already_read_from_a_mount_is_reused_and_not_wiped_after_use() -> None:
+def test_cached_plaintext_secret_is_not_wiped_after_use() -> None:
     resting = {FIRST: SecretBytes(b"resting")}
     with KEYS.opening() as open_value:
         at_hand = AvailableValues(seal_values("second"), open_value, resting)
@@ -60,7 +60,7 @@ def test_error_for_a_missing_value_includes_the_secret_name() -> None:
     assert at_hand.unopened == ()
 
 
-def test_undecryptable_value_is_reported_and_other_values_are_wiped() -> None:
+def test_failure_to_decrypt_one_secret_wipes_the_secrets_already_decrypted() -> None:
     mixed = {**seal_values("first"), **seal_values("second", node="node2")}
     opened: list[SecretBytes] = []
     with KEYS.opening() as open_value:

@@ -19,7 +19,7 @@ def publish(generations, value):
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "dropped", "erased", "restarted"])
-def test_file_watchers_are_notified_a_second_time_only_for_files_that_changed(tmp_path, meanwhile):
+def test_file_watchers_get_one_reminder_for_each_changed_file(tmp_path, meanwhile):
     with linux.opened(tmp_path, os.O_RDONLY) as directory:
         generations = Generations(directory)
         publish(generations, b"old")

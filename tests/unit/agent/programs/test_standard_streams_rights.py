@@ -73,7 +73,7 @@ def read_permissions(stream):
         ("terminal", 0, (0, 0), 0),
     ],
 )
-def test_service_can_open_a_pipe_only_if_given_its_read_end_as_stdin_or_write_end_as_output(
+def test_service_may_reopen_a_pipe_only_if_it_is_a_readable_stdin_or_a_writable_output(
     create, kind, number, owner, mode
 ):
     stream = create(kind, 0, *owner)
@@ -117,7 +117,7 @@ def test_permissions_of_a_shared_terminal_are_restored_whichever_service_exits_f
 
 
 @pytest.mark.parametrize(("flags", "rights"), [(os.O_RDONLY, 0o4), (os.O_WRONLY, None)])
-def test_service_gets_an_acl_entry_on_a_shared_stdin_fifo_only_if_opened_for_reading(
+def test_service_is_granted_access_to_a_fifo_on_stdin_only_if_stdin_is_readable(
     create, tmp_path, flags, rights
 ):
     fifo = create("fifo", 0o660)

@@ -15,7 +15,7 @@ def index_by_id(*services: ServiceAssignment) -> dict[str, ServiceAssignment]:
     return {s.service_id: s for s in services}
 
 
-def test_plan_removes_services_before_updating_or_mounting_others() -> None:
+def test_agent_applies_service_removals_before_updates_and_additions() -> None:
     green = build_service_assignment("green", ("c", 1), uid=RED.uid)
     rotated = build_service_assignment("blue", ("b", 2), uid=1001)
     made = plan([green, rotated], index_by_id(RED, BLUE), share_uid=False)
@@ -34,7 +34,7 @@ def test_two_services_can_share_a_uid_on_operator_provided_volumes() -> None:
     assert plan([twin, RED], index_by_id(RED), share_uid=True).actions == (Mount(twin),)
 
 
-def test_new_service_cannot_take_the_uid_of_a_mounted_service_whose_update_was_refused() -> None:
+def test_uid_of_an_existing_service_stays_taken_after_an_invalid_update() -> None:
     broken = msgspec.structs.replace(RED, uid=-1)
     thief = msgspec.structs.replace(BLUE, uid=RED.uid)
     made = plan([broken, thief], index_by_id(RED), share_uid=False)

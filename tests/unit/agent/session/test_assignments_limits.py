@@ -22,11 +22,11 @@ def test_file_may_be_named_tls_key_only_if_its_service_has_no_certificate():
     assert not assignments.find_fault(service(file("db", 1), certificate=True))
 
 
-def test_assignment_that_carries_an_error_from_the_manager_is_refused_with_that_error():
+def test_agent_refuses_a_service_that_the_manager_marked_as_faulty():
     assert assignments.find_fault(service(fault="damaged")) == "damaged"
 
 
-def test_new_service_with_name_of_mounted_service_is_refused():
+def test_new_service_is_refused_if_its_name_is_already_in_use_on_the_node():
     mounted = service()
     newcomer = replace(mounted, service_id="earlier", uid=20_002)
     made = assignments.plan([newcomer, mounted], {"id": mounted}, share_uid=False)
@@ -34,7 +34,7 @@ def test_new_service_with_name_of_mounted_service_is_refused():
     assert list(made.refused) == ["earlier"]
 
 
-def test_rotation_changes_version_of_secret_file_and_templates_using_it():
+def test_rotation_marks_only_the_files_that_contain_the_secret_as_changed():
     before, after = (
         assignments.describe_versions(
             service(file("db", version), file("api", 1), template(version))

@@ -33,14 +33,14 @@ def add_lease(source, lease_s):
         (replace(service(fault="too large", withheld=()), uid=-1), False),
     ],
 )
-def test_detaching_secret_removes_its_rendered_files_but_no_other_config(newer, remains):
+def test_detaching_a_secret_removes_only_the_config_files_that_contain_the_secret(newer, remains):
     earlier = service(DB, template(1), CONFIG)
     assert select_remaining(earlier, newer) == (earlier if remains else service(CONFIG))
 
 
 @pytest.mark.parametrize("before", [False, True])
 @pytest.mark.parametrize("after", [False, True])
-def test_certificate_files_are_kept_only_if_enabled_both_before_and_after_a_service_update(
+def test_service_update_keeps_certificate_files_only_if_the_certificate_stays_enabled(
     before, after
 ):
     pair = service(certificate=before), service(certificate=after)
@@ -83,12 +83,12 @@ def test_changed_lease_duration_applies_to_a_file_that_is_already_mounted(before
     )
 
 
-def test_unchanged_secret_reference_of_a_template_is_not_duplicated_in_memory():
+def test_unchanged_template_metadata_is_not_duplicated_in_memory():
     earlier = service(template(1), DB)
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
 
 
-def test_rendered_template_counts_as_a_file_of_the_secret_that_it_contains():
+def test_search_for_files_that_contain_a_secret_includes_rendered_templates():
     earlier = service(DB, API, template(1), CONFIG)
     assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
     assert find_other_secrets(earlier, {"db"}) == {"api"}

@@ -27,7 +27,7 @@ KEPT = replace(MOUNTED, spec_number=wire.FORMER_TASK, files=(), fault="moved", k
     ],
     ids=["same", "damage", "inserted secret gone", "restore", "new policy", "account removed"],
 )
-def test_node_keeps_only_files_that_the_manager_still_allows_after_a_task_moves_away(
+def test_node_keeps_only_permitted_secret_files_after_a_service_moves_to_another_node(
     changed, files
 ):
     state = AssignmentState(None, [MOUNTED])

@@ -38,7 +38,7 @@ def list_suspended(state):
     return {assigned.service_id: assigned.fault for assigned in services if assigned.fault}
 
 
-def test_lease_expiry_discards_only_the_secret_values_of_the_expired_file():
+def test_lease_expiry_of_one_secret_does_not_discard_unexpired_secrets():
     other = replace(service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other")
     state = AssignmentState(None, [service(LEASED, API), other])
     stage(state, db=10)
@@ -47,18 +47,18 @@ def test_lease_expiry_discards_only_the_secret_values_of_the_expired_file():
     assert [key.secret_id for key in state.held()] == ["api", "long"]
 
 
-def test_shortest_lease_duration_ignores_files_that_are_kept_after_lease_expiry():
+def test_shortest_lease_is_computed_only_from_files_that_can_expire():
     files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
     assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
 
 
-def test_restarted_agent_does_not_report_an_expired_lease_for_a_file_that_was_mounted_again():
+def test_restarted_agent_does_not_report_a_redelivered_secret_as_expired():
     state = AssignmentState(None, [service(replace(LEASED, version=2))])
     state.adopt_lapsed({"id": (LEASED,)})
     assert state.lapsed() == {}
 
 
-def test_node_reports_having_a_secret_version_that_it_received_but_has_not_mounted():
+def test_node_reports_holding_a_secret_as_soon_as_the_value_arrives():
     state = AssignmentState(None, [])
     stage(state, db=10)
     assert state.held() == (version_key(DB),)
@@ -66,18 +66,18 @@ def test_node_reports_having_a_secret_version_that_it_received_but_has_not_mount
     assert state.held() == ()
 
 
-def test_assignment_state_lists_secret_names_but_not_config_names():
+def test_list_of_secret_names_on_a_node_excludes_configs():
     assert AssignmentState(None, [service(DB, file("conf", 1, config=True))]).names() == {
         "db": "db"
     }
 
 
-def test_unchanged_assignment_is_not_stored_twice():
+def test_unchanged_service_definition_is_not_duplicated_in_memory():
     known = service(DB)
     assert AssignmentState(None, [known]).compact(service(DB)) is known
 
 
-def test_instruction_to_keep_files_is_ignored_for_a_service_that_is_not_mounted():
+def test_agent_ignores_a_request_to_keep_the_files_of_an_unknown_service():
     retained = service(spec_number=wire.RETAINED, retained=("db",))
     assert AssignmentState(None, []).with_retained({"id": retained}) == {}
 
@@ -96,7 +96,7 @@ def test_node_reports_the_old_secret_version_until_the_new_one_is_mounted(
     assert [held.version for held in state.inventory()] == [1]
 
 
-def test_new_service_is_suspended_if_the_manager_reports_an_error_in_its_assignment():
+def test_agent_pauses_delivery_to_a_new_service_that_the_manager_marked_as_faulty():
     state = AssignmentState(None, [])
     accept(state, service(fault="damaged"))
     assert list_suspended(state) == {"id": "damaged"}
@@ -105,7 +105,9 @@ def test_new_service_is_suspended_if_the_manager_reports_an_error_in_its_assignm
 @pytest.mark.parametrize(
     ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
 )
-def test_failed_service_stays_suspended_until_its_assignment_changes_or_is_removed(between, lasts):
+def test_delivery_to_a_failed_service_stays_paused_until_the_service_is_changed_or_removed(
+    between, lasts
+):
     state = AssignmentState(None, [service(DB)])
     fail(state, "id")
     assert state.lacks([service(API)], lambda _: True)
@@ -121,14 +123,16 @@ def test_failed_removal_of_a_service_is_retried():
     assert state.may_heal("id")
 
 
-def test_receiving_a_mounted_secret_again_suspends_no_service_even_if_memory_is_short():
+def test_receiving_a_duplicate_of_a_delivered_secret_causes_no_out_of_memory_failure():
     state = AssignmentState(None, [service(DB)], staged_bytes=10)
     stage(state, db=11)
     assert list_suspended(state) == {}
 
 
 @pytest.mark.parametrize(("size", "fits"), [(8, True), (9, False)])
-def test_secrets_dropped_for_lack_of_memory_are_refetched_only_if_they_fit_a_mount(size, fits):
+def test_delivery_that_ran_out_of_memory_is_retried_only_if_the_secrets_fit_in_the_tmpfs(
+    size, fits
+):
     state = AssignmentState(None, [], staged_bytes=10, size_bytes=8)
     accept(state, service(DB, API), build_service("small"))
     stage(state, small=5, db=size)
@@ -138,7 +142,7 @@ def test_secrets_dropped_for_lack_of_memory_are_refetched_only_if_they_fit_a_mou
     assert (list_suspended(state) == {}) == fits
 
 
-def test_agent_without_a_memory_limit_resumes_a_failed_service_after_its_spec_changes():
+def test_failed_delivery_is_retried_after_a_service_update_on_a_node_with_no_memory_limit():
     state = AssignmentState(None, [])
     accept(state, service(DB))
     stage(state, db=10)
@@ -150,7 +154,7 @@ def test_agent_without_a_memory_limit_resumes_a_failed_service_after_its_spec_ch
     assert not list_suspended(state)
 
 
-def test_services_suspended_for_lack_of_memory_take_turns_at_being_retried():
+def test_deliveries_that_failed_for_lack_of_memory_are_retried_in_turn():
     state = AssignmentState(None, [], staged_bytes=10)
     turns = []
     for _ in range(4):
@@ -175,23 +179,21 @@ def test_unreadable_secret_version_counts_as_missing_until_the_manager_resends_i
     assert state.held() == (version_key(DB),)
 
 
-def test_node_still_reports_its_other_secret_versions_after_one_file_is_wiped():
+def test_wiping_a_secret_file_removes_only_that_secret_from_the_node_inventory():
     state = AssignmentState(None, [service(DB, API), build_service("other")])
     state.note_mounted([service(API)])
     assert [key.secret_id for key in state.held()] == ["api", "other"]
 
 
 @pytest.mark.parametrize(("target", "lease_s"), [("db", 30.0), ("other", float("inf"))])
-def test_lease_of_an_old_file_applies_after_a_failed_update_unless_the_file_was_detached(
-    target, lease_s
-):
+def test_secret_file_left_in_place_by_a_failed_update_can_still_expire(target, lease_s):
     state = AssignmentState(None, [service(LEASED)])
     accept(state, service(file("other", 1, target)))
     fail(state, "id")
     assert state.shortest_lease_s() == lease_s
 
 
-def test_agent_adds_no_mounted_files_to_an_assignment_unless_told_to_keep_them():
+def test_agent_carries_over_existing_secret_files_only_if_the_manager_asks():
     sent = {"id": service(fault="too large", withheld=(API,))}
     assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
 
@@ -200,7 +202,7 @@ def test_agent_adds_no_mounted_files_to_an_assignment_unless_told_to_keep_them()
     ("sent", "resumes"),
     [(service(DB), False), (service(fault="damaged"), False), (service(DB, API), True)],
 )
-def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
+def test_paused_secret_delivery_resumes_only_if_the_service_definition_changes(sent, resumes):
     state = AssignmentState(None, [service(DB)])
     fail(state, "id")
     state.resume_changed({})
@@ -209,7 +211,7 @@ def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
 
 
 @pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
-def test_agent_refetches_a_secret_of_a_failed_service_only_if_another_service_needs_it(others):
+def test_agent_does_not_request_a_secret_that_only_a_failed_service_needs(others):
     state = AssignmentState(None, [])
     stage(state, db=10)
     accept(state, service(DB))

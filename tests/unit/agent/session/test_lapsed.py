@@ -35,7 +35,7 @@ def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_agent_reports_a_secret_version_whose_lease_expired_but_does_not_request_it_again(
+def test_agent_remembers_an_expired_secret_without_requesting_its_value_again(
     tmp_path: Path, restarts: bool
 ) -> None:
     state = AssignmentState(None, [service(LEASED)])

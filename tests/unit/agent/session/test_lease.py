@@ -31,7 +31,7 @@ def test_each_file_expires_after_its_own_lease_duration(spec: FileSpec, until_s:
     assert lease.covers(spec, until_s) is (spec is KEPT)
 
 
-def test_only_files_that_need_no_lease_are_served_until_a_manager_grants_a_lease() -> None:
+def test_files_that_need_a_lease_are_withheld_until_a_manager_grants_the_lease() -> None:
     lease = Lease(None)
     lease.ask(LINK, 0.0)
     assert [lease.covers(spec, 0.0) for spec in (NODE, SHORT, LONG, KEPT)] == [
@@ -44,7 +44,7 @@ def test_lease_restored_after_restart_keeps_original_start_time() -> None:
     assert [lease.covers(spec, 145.0) for spec in (NODE, SHORT, LONG)] == [True, False, True]
 
 
-def test_late_lease_grant_counts_from_time_of_request() -> None:
+def test_lease_duration_is_counted_from_the_request_even_if_the_reply_is_late() -> None:
     lease = Lease(None)
     number = lease.ask(LINK, 100.0)
     assert lease.grant(LINK, number, 60.0) is not None  # at 159, say
@@ -52,7 +52,7 @@ def test_late_lease_grant_counts_from_time_of_request() -> None:
     assert not lease.covers(NODE, 160.0)
 
 
-def test_grant_for_older_request_does_not_extend_lease() -> None:
+def test_late_reply_to_a_superseded_lease_request_is_ignored() -> None:
     lease = Lease(None)
     old = lease.ask(OTHER, 90.0)
     grant_lease(lease, 100.0)

@@ -50,7 +50,7 @@ def test_agent_saves_the_revision_number_to_disk_before_applying_an_update() -> 
     assert list_types(todo) == [effects.SaveHighest, effects.Apply]
 
 
-def test_agent_recovers_from_a_lost_removal_message_at_the_next_incremental_update(
+def test_agent_catches_up_at_the_next_update_if_the_network_drops_a_removal_message(
     driver: SessionDriver,
 ):
     (link,) = driver.wires
@@ -74,7 +74,7 @@ def test_secret_values_lost_in_transit_are_requested_again_on_the_same_connectio
     assert driver.mounts == build_expected_mounts(driver.peers[link])
 
 
-def test_agent_switches_away_from_manager_with_older_revision(driver: SessionDriver) -> None:
+def test_agent_switches_managers_rather_than_accept_outdated_data(driver: SessionDriver) -> None:
     ahead = driver.managers[0]
     ahead.assign(build_service_assignment("red", ("a", 2)))
     driver.run_without_faults(1)
@@ -84,7 +84,7 @@ def test_agent_switches_away_from_manager_with_older_revision(driver: SessionDri
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
 
-def test_agent_keeps_its_connection_if_a_new_connection_offers_an_older_revision(
+def test_agent_does_not_switch_to_a_lagging_manager_when_renewing_its_certificate(
     driver: SessionDriver,
 ):
     ahead = driver.managers[0]
@@ -109,7 +109,7 @@ def test_duplicate_incremental_update_is_ignored(driver: SessionDriver) -> None:
 
 
 @pytest.mark.threat("T-26")
-def test_agent_disconnects_if_a_snapshot_is_older_than_a_revision_that_it_has_seen() -> None:
+def test_agent_disconnects_from_a_manager_that_sends_an_outdated_snapshot() -> None:
     session = open_session(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
     assert list_types(todo) == [effects.Close, effects.Reconnect]
@@ -117,7 +117,7 @@ def test_agent_disconnects_if_a_snapshot_is_older_than_a_revision_that_it_has_se
 
 @pytest.mark.threat("T-26")
 @pytest.mark.parametrize("foreign", [revision(99, counter=1), revision(99, 2, "other")])
-def test_snapshot_of_older_or_foreign_store_is_reported_and_rejected(foreign: RevisionPair) -> None:
+def test_agent_rejects_a_snapshot_from_a_superseded_or_unknown_store(foreign: RevisionPair) -> None:
     session = open_session(new_session(revision(5, 2, "ours")))
     todo = session.on_message(1, wire.Snapshot(foreign, ()), 0.0)
     assert list_types(todo) == [effects.Report, effects.Close, effects.Reconnect]
@@ -131,7 +131,7 @@ def test_snapshot_of_restored_store_is_accepted_despite_lower_revision() -> None
     assert effects.Apply in list_types(todo)
 
 
-def test_agent_requests_missing_secret_values_once_and_reconnects_if_they_stay_missing() -> None:
+def test_agent_reconnects_if_the_manager_twice_fails_to_send_a_secret_value() -> None:
     session = open_session(new_session())
     snapshot = wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),))
     (resync,) = session.on_message(1, snapshot, 0.0)
@@ -179,7 +179,7 @@ def test_agent_disconnects_if_manager_picks_unsupported_cipher_suite() -> None:
         session.on_connected(1, 0.0)
 
 
-def test_value_that_no_service_needs_is_dropped() -> None:
+def test_agent_discards_a_received_secret_that_no_service_needs() -> None:
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1), ("stray", 1)), 0.0)
     todo = session.on_message(
@@ -223,7 +223,7 @@ def test_files_that_need_no_lease_stay_mounted_when_managers_grant_no_leases(dri
     assert driver.mounts == build_expected_mounts(driver.managers[0])
 
 
-def test_each_service_is_wiped_once_when_its_own_lease_expires() -> None:
+def test_secrets_of_each_service_are_wiped_when_the_lease_of_that_service_expires() -> None:
     session = open_session(new_session())
     red = build_service_assignment("red", ("a", 1), leases={"a": 30.0})
     blue = build_service_assignment("blue", ("b", 1), uid=1001, wipe=True)
@@ -327,7 +327,7 @@ def test_unrequested_node_certificate_is_ignored() -> None:
     assert session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0) == []
 
 
-def test_connection_with_renewed_certificate_replaces_the_old_one_only_once_synced() -> None:
+def test_certificate_renewal_keeps_the_old_connection_until_the_new_connection_is_ready() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -340,7 +340,7 @@ def test_connection_with_renewed_certificate_replaces_the_old_one_only_once_sync
     assert session.on_message(1, wire.Snapshot(revision(9), ()), 0.0) == []
 
 
-def test_agent_keeps_its_old_connection_while_retrying_with_a_renewed_certificate() -> None:
+def test_agent_stays_connected_if_a_connection_attempt_with_its_renewed_certificate_fails() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -370,7 +370,7 @@ def test_service_certificate_response_is_accepted_only_after_the_welcome_message
     assert list_types(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_agent_leaves_a_manager_that_lacks_lease_support_only_after_syncing_with_another() -> None:
+def test_agent_stays_with_a_manager_without_lease_support_until_a_replacement_is_ready() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(capabilities=()), 0.0)
@@ -390,7 +390,7 @@ def test_agent_leaves_a_manager_that_lacks_lease_support_only_after_syncing_with
     assert session.synced_connection == 2
 
 
-def test_agent_keeps_its_synced_connection_when_its_other_manager_connections_close() -> None:
+def test_closing_spare_manager_connections_does_not_affect_the_active_connection() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     open_session(open_session(session, link=2), link=3)
