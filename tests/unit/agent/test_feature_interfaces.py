@@ -54,7 +54,7 @@ async def test_existing_volumes_are_wiped_if_agent_lacks_volume_plugin_feature(c
 
 
 @pytest.mark.needs_root
-async def test_existing_volumes_are_still_updated_if_volume_plugin_is_installed_but_disabled(
+async def test_existing_volumes_still_get_rotated_secrets_after_the_docker_plugin_is_disabled(
     config, manager
 ):
     async with run_agent(config):

@@ -23,7 +23,7 @@ def generate_request_id(lab: ApiLab) -> str:
 # --- revisions ----------------------------------------------------------------------------------
 
 
-async def test_write_response_carries_the_store_revision(lab: ApiLab) -> None:
+async def test_creating_a_secret_returns_the_new_store_revision(lab: ApiLab) -> None:
     created = await lab.request("POST", "/v1/secrets?name=db", b"value")
     assert created.revision == str(lab.store.revision(lab.store.view.revision))
     assert created.body["revision"] == created.revision
@@ -40,7 +40,7 @@ async def test_client_that_saw_a_write_on_one_manager_also_sees_it_on_another(
         assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
-async def test_secret_that_caused_a_name_conflict_is_visible_on_another_manager(
+async def test_secret_reported_as_already_existing_is_also_visible_on_another_manager(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
     """A manager that lags behind could deny that a secret exists just after another has said that
@@ -64,7 +64,7 @@ async def test_unauthenticated_response_has_no_revision_header(lab: ApiLab) -> N
     assert "strongroom-revision" not in refused.headers
 
 
-async def test_request_succeeds_if_it_waits_for_a_store_revision_that_changed_no_record(
+async def test_manager_can_catch_up_to_a_store_revision_that_changed_no_data(
     lab: ApiLab, stores: StoreFixture
 ) -> None:
     await stores.engine.campaign("some-duty", "m9", 5.0)
@@ -74,7 +74,7 @@ async def test_request_succeeds_if_it_waits_for_a_store_revision_that_changed_no
     assert response.status == 200
 
 
-async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> None:
+async def test_request_for_a_store_revision_that_does_not_exist_yet_gets_503_at_once(lab: ApiLab):
     """A client can ask a manager to catch up to a given store revision before it responds. If that
     revision does not exist yet, the manager must not wait, because waiting requests would use up
     its limit on concurrent requests.
@@ -90,7 +90,7 @@ async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> N
 @pytest.mark.parametrize(
     ("counter", "status"), [(0, 200), (2, 503)], ids=["older life", "later life"]
 )
-async def test_revision_header_is_refused_if_it_comes_from_a_restore_unknown_to_the_manager(
+async def test_manager_returns_503_if_the_client_knows_of_a_more_recent_backup_restore(
     lab: ApiLab, counter: int, status: int
 ) -> None:
     """Clients send the last store revision that they saw, which includes a count of the store's
@@ -112,7 +112,7 @@ async def test_malformed_revision_is_refused(lab: ApiLab, text: str) -> None:
 # --- request ids --------------------------------------------------------------------------------
 
 
-async def test_resent_write_gets_the_original_response(lab: ApiLab) -> None:
+async def test_post_repeated_with_the_same_request_id_gets_the_original_response(lab: ApiLab):
     headers = {"strongroom-request-id": generate_request_id(lab)}
     first = await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
     again = await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
@@ -121,7 +121,7 @@ async def test_resent_write_gets_the_original_response(lab: ApiLab) -> None:
     assert first.body["id"] == again.body["id"]
 
 
-async def test_write_without_request_id_is_not_deduplicated(lab: ApiLab) -> None:
+async def test_repeated_post_without_a_request_id_is_treated_as_a_new_request(lab: ApiLab) -> None:
     first = await lab.request("POST", "/v1/secrets?name=db", b"value")
     again = await lab.request("POST", "/v1/secrets?name=db", b"value")
     assert first.status == 201
@@ -195,7 +195,7 @@ async def test_malformed_label_is_refused(lab: ApiLab, label: str) -> None:
 
 
 @pytest.mark.threat("T-74")
-async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: ApiLab) -> None:
+async def test_limit_on_open_long_polls_applies_to_each_caller_separately(lab: ApiLab) -> None:
     """Each caller may have only a limited number of long polls open. A caller at that limit gets
     429 for another long poll, but its ordinary requests and an admin's long polls still succeed.
     """

@@ -37,7 +37,7 @@ async def test_manager_without_majority_refuses_operator_reads(lab: ApiLab) -> N
 
 
 @pytest.mark.control("T-182", without="cluster/api/edge.py::Edge._refuse_operator")
-async def test_manager_without_a_majority_lists_secrets_only_if_its_majority_check_is_disabled(
+async def test_quorum_check_stops_an_isolated_manager_from_listing_secrets(
     lab: ApiLab, monkeypatch
 ) -> None:
     await lab.request("POST", "/v1/secrets?name=payroll", b"value")

@@ -185,7 +185,7 @@ async def test_caller_over_a_limit_is_logged_once_with_the_reason(
     assert events[0]["reason"] == reason
 
 
-async def test_caller_is_logged_for_exceeding_its_own_concurrency_limit_but_not_the_shared_limit():
+async def test_caller_is_not_logged_as_throttled_if_other_callers_overloaded_the_api():
     limited = LimitedApp(concurrency=4)
     limited.go_on.clear()
     with structlog.testing.capture_logs() as events:
@@ -234,7 +234,7 @@ async def test_all_certificates_of_one_identity_count_toward_the_same_request_li
 
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("body", ["comes", "does not come"])
-async def test_nodes_cannot_take_request_slots_reserved_for_operators(body: str) -> None:
+async def test_request_flood_from_nodes_does_not_lock_out_an_admin(body: str) -> None:
     """The API handles a limited number of requests at once, and reserves part of that capacity for
     operators. An admin's request must succeed even while many nodes and one other operator flood
     the API.

@@ -123,7 +123,7 @@ async def test_full_listener_drops_the_oldest_handshake_of_the_busiest_address()
         assert loop.refused == 1
 
 
-async def test_full_listener_refuses_an_address_with_as_many_pending_handshakes_as_any_other():
+async def test_full_listener_refuses_new_connections_from_the_busiest_addresses():
     async with run_accept_loop(HandshakeLimits(per_address=2, together=2)) as (
         loop,
         port,
@@ -172,7 +172,7 @@ def test_ipv6_addresses_of_one_network_count_as_one_address() -> None:
 
 
 @pytest.mark.control("T-46", without="cluster/api/listener.py::AcceptLoop")
-async def test_one_address_can_exceed_its_handshake_quota_if_limits_are_disabled() -> None:
+async def test_handshake_limit_stops_one_address_from_opening_many_silent_connections() -> None:
     async def fourth_is_closed(limits: HandshakeLimits) -> bool:
         async with run_accept_loop(limits) as (_loop, port, _authority):
             for _ in range(3):

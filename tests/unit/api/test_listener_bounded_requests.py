@@ -189,7 +189,7 @@ def test_connections_per_peer_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.threat("T-46")
-def test_listener_full_of_anonymous_connections_drops_one_from_the_busiest_address(
+def test_anonymous_connection_flood_from_one_address_does_not_lock_out_other_addresses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """If the server refused new connections at its limit, a flood would lock everyone else out. It

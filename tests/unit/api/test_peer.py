@@ -354,7 +354,7 @@ def test_failed_tls_handshakes_are_counted(
 
 
 @pytest.mark.control("T-10", without="cluster/api/peer.py::ConnectionRegistry")
-def test_open_connection_survives_revocation_of_its_caller_unless_explicitly_closed(
+def test_open_websocket_keeps_working_until_the_server_disconnects_the_caller(
     cluster: ClusterAuthority, server: RunningListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thief = cluster.issue(Kind.NODE, "thief")

@@ -14,7 +14,7 @@ from tests.unit.api.lab import ApiLab, send_request
 CANARY = "canary-8f3a"
 
 
-async def test_write_is_logged_with_its_route_template(lab: ApiLab) -> None:
+async def test_post_request_is_logged_with_its_route_template(lab: ApiLab) -> None:
     await lab.request("POST", "/v1/secrets?name=db", b"value")
     with structlog.testing.capture_logs() as events:
         await lab.request("POST", "/v1/secrets/db/versions", CANARY.encode())
@@ -28,7 +28,7 @@ async def test_write_is_logged_with_its_route_template(lab: ApiLab) -> None:
     assert CANARY not in repr(events)
 
 
-async def test_read_that_succeeds_is_not_logged(lab: ApiLab) -> None:
+async def test_successful_get_request_is_not_logged(lab: ApiLab) -> None:
     with structlog.testing.capture_logs() as events:
         assert (await lab.request("GET", "/v1/secrets")).status == 200
         assert (await lab.send_anonymously("HEAD", "/healthz")).status == 200
@@ -38,7 +38,7 @@ async def test_read_that_succeeds_is_not_logged(lab: ApiLab) -> None:
 @pytest.mark.parametrize(
     ("target", "status"), [(f"/v1/secrets/{CANARY}", 404), (f"/{CANARY}", 404)]
 )
-async def test_read_that_fails_is_logged_without_its_path(
+async def test_failed_get_request_is_logged_without_its_path(
     lab: ApiLab, target: str, status: int
 ) -> None:
     with structlog.testing.capture_logs() as events:

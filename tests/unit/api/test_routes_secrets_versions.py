@@ -22,7 +22,7 @@ async def list_versions(lab: ApiLab) -> list[dict[str, Any]]:
     return found
 
 
-async def test_overlap_expiry_and_retention_parameters_apply_to_secret_versions(lab: ApiLab):
+async def test_api_stores_the_expiry_overlap_and_retention_settings_of_a_secret(lab: ApiLab):
     await create_secret(lab, "&keep=3&expires_at=2026-02-01")
     response = await lab.request(
         "POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE
@@ -72,7 +72,7 @@ async def test_rollback_and_prune_responses_contain_no_secret_value(lab: ApiLab)
         ("POST", "/v1/secrets?name=other&keep=51", VALUE, 400),
     ],
 )
-async def test_invalid_request_is_refused_and_leaves_the_secret_version_unchanged(
+async def test_invalid_request_does_not_change_the_versions_of_a_secret(
     lab: ApiLab, method: str, path: str, body: object, status: int
 ) -> None:
     await create_secret(lab)

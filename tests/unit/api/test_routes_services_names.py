@@ -22,7 +22,7 @@ async def team_lab(lab: ApiLab) -> ApiLab:
     return lab
 
 
-async def test_reserved_names_of_removed_services_can_be_listed_and_freed_for_reuse(
+async def test_names_of_removed_services_can_be_listed_and_freed_for_reuse(
     team_lab: ApiLab,
 ):
     page = (await team_lab.request("GET", "/v1/service-names?limit=1")).body
@@ -38,7 +38,7 @@ async def test_reserved_names_of_removed_services_can_be_listed_and_freed_for_re
 
 
 @pytest.mark.threat("T-65")
-async def test_reserved_service_names_are_hidden_from_other_teams(team_lab: ApiLab) -> None:
+async def test_names_of_removed_services_are_hidden_from_other_teams(team_lab: ApiLab) -> None:
     assert (await team_lab.request("GET", "/v1/service-names", as_="rose")).body == {"names": []}
     refused = [
         await team_lab.request("DELETE", f"/v1/service-names/{name}", as_="rose")
@@ -48,7 +48,7 @@ async def test_reserved_service_names_are_hidden_from_other_teams(team_lab: ApiL
     assert refused[0].body == refused[1].body
 
 
-async def test_removing_a_service_with_keep_name_false_does_not_reserve_its_name(team_lab: ApiLab):
+async def test_removing_a_service_with_keep_name_false_frees_the_name_for_reuse(team_lab: ApiLab):
     await team_lab.request("POST", "/v1/services", {"name": "preview-7"})
     await team_lab.request("DELETE", "/v1/services/preview-7?keep_name=false")
     left = (await team_lab.request("GET", "/v1/service-names")).body

@@ -31,7 +31,7 @@ def read_preview(lab, field="secrets"):
     return {row["service"]: row[field] for row in build_lost_versions(lab).list(ADMIN)["new"]}
 
 
-async def test_node_admission_preview_omits_only_secret_versions_that_the_node_already_has(lab):
+async def test_preview_lists_the_secret_versions_that_a_node_would_gain_if_readmitted(lab):
     node_id = await lab.deploy_service("card", "same", "later", "rotated")
     await lab.report_mounted("red", node_id, {"card": 1, "same": 1, "rotated": 1})
     await begin_incarnation(lab)
@@ -51,7 +51,7 @@ async def test_node_admission_preview_omits_only_secret_versions_that_the_node_a
     assert read_preview(lab) == {}
 
 
-async def test_node_admission_preview_lists_a_secret_that_the_node_has_only_for_another_service(
+async def test_preview_of_readmitting_a_node_lists_new_secrets_separately_for_each_service(
     lab,
 ):
     node_id = await lab.deploy_service("card")

@@ -20,7 +20,9 @@ from tests.unit.features.backup_schedule.schedules import (
 )
 
 
-async def test_backup_by_root_without_quorum_is_audited_when_quorum_returns(lab: BackupLab) -> None:
+async def test_backup_made_without_quorum_is_added_to_the_audit_log_when_quorum_returns(
+    lab: BackupLab,
+):
     await lab.add_secret("db")
     store, cases = lab.founded.store, lab.founded.cases
     store.majority.record(is_lost=True)

@@ -42,7 +42,7 @@ CHANGES = {
 }
 
 
-async def test_status_asks_for_a_backup_after_a_key_change_until_a_new_backup_is_stored(
+async def test_status_says_that_a_backup_is_due_after_a_key_change(
     lab: BackupLab,
 ) -> None:
     await due.record_first_keys(lab.founded.store)

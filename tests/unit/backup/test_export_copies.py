@@ -52,7 +52,7 @@ def serve_exports(other: Canned, paths: list[Path]) -> None:
         other.on(f"GET /v1/audit-exports/{path.name}", (200, path.read_bytes()))
 
 
-async def test_incremental_backup_adds_audit_exports_of_a_manager_that_was_down(
+async def test_incremental_backup_includes_audit_logs_that_the_full_backup_could_not_fetch(
     lab: BackupLab, other: Canned
 ) -> None:
     paths = await trim_on_other_manager(lab, other, 1e9, 1.1e9)

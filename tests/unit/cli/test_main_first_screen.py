@@ -59,7 +59,7 @@ def test_no_paragraph_of_any_help_page_is_wider_than_a_terminal(monkeypatch):
     assert [line for page in pages for line in re.findall(r"(?m)^(?!usage)\S.{80,}", page)] == []
 
 
-def test_command_without_a_client_context_suggests_setting_the_strongroom_dev_variable(run):
+def test_error_for_no_configured_cluster_says_how_to_use_a_dev_cluster(run):
     done = run("secret", "ls")
     assert done.code == 1
     assert "export STRONGROOM_DEV=" in done.err

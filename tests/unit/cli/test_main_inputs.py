@@ -110,7 +110,7 @@ def test_removing_an_absent_label_warns_and_lists_the_present_labels(
     )
 
 
-def test_constraint_rm_and_label_rm_flags_remove_existing_entries_and_warn_of_absent_ones(
+def test_service_update_warns_if_a_label_or_constraint_to_remove_does_not_exist(
     run: Run, manager: Canned, context: Context
 ) -> None:
     spec = {
@@ -141,7 +141,7 @@ def test_service_create_refuses_a_command_string_with_spaces_and_suggests_a_json
     assert manager.requests == []
 
 
-def test_on_change_command_accepts_repeated_flags_or_a_json_list(
+def test_reload_command_can_be_given_as_repeated_flags_or_as_a_json_list(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/services", (201, {"name": "web", "spec_number": 1, "rollout": "r"}))

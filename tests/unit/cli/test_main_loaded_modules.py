@@ -67,7 +67,7 @@ def assert_within_limits(found: Counter[str], *, others: int, standard: int) -> 
     assert found["standard"] <= standard * ROOM
 
 
-def test_secret_ls_stays_within_its_import_limits(manager: Canned, context: Context) -> None:
+def test_secret_ls_imports_a_limited_number_of_modules(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     assert_within_limits(
         count_loaded("cluster", "secret", "ls", "-q"), others=9, standard=57 + CTYPES
@@ -82,11 +82,11 @@ def test_piped_command_imports_no_terminal_modules(manager: Canned, context: Con
 
 
 @pytest.mark.parametrize("package", ["cluster", "agent"])
-def test_help_stays_within_its_import_limits(package: str) -> None:
+def test_showing_help_imports_a_limited_number_of_modules(package: str) -> None:
     assert_within_limits(count_loaded(package, "--help"), others=0, standard=43 + COLOUR_THEME)
 
 
-def test_agent_get_stays_within_its_import_limits() -> None:
+def test_agent_get_command_imports_a_limited_number_of_modules() -> None:
     found = count_loaded("agent", "get", "db", "--socket", "/nothing")
     assert_within_limits(found, others=0, standard=13)
 

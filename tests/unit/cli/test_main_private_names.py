@@ -44,7 +44,7 @@ def run(tmp_path, home):
         ("agent.programs.restart", "_blake2", "blake2b"),
     ],
 )
-def test_module_falls_back_to_the_public_api_if_a_private_module_is_missing(module, private, name):
+def test_strongroom_modules_still_work_if_a_private_stdlib_module_is_missing(module, private, name):
     lines = [
         f"import hashlib, importlib, sys, threading, strongroom.{module} as module",
         f"del module.{name}",

@@ -91,7 +91,7 @@ def get_defaults(parser):
 
 
 @pytest.mark.parametrize("noun", COMMANDS)
-def test_subcommand_parser_is_the_same_whether_built_alone_or_with_all_others(noun: str) -> None:
+def test_building_subcommand_parsers_lazily_does_not_change_their_help_or_defaults(noun: str):
     """For a fast start, only the subcommand that the user invoked gets its flags built. That
     shortcut must not change its parser.
     """

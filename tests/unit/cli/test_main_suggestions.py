@@ -63,7 +63,7 @@ def test_flag_suggestions_never_confuse_adding_with_removing(commands):
             assert not any(map(REMOVAL.fullmatch, found)), (typed, found)
 
 
-def test_each_misspelling_of_an_add_or_remove_flag_suggests_that_flag(commands):
+def test_misspelt_add_or_remove_flag_gets_the_correct_spelling_as_a_suggestion(commands):
     for known in commands.values():
         for flag in known:
             if REMOVAL.fullmatch(flag) or (flag.endswith("-add") and flag != "--add"):

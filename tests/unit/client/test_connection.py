@@ -65,7 +65,7 @@ def test_client_skips_a_locked_manager(
     )
 
 
-def test_write_is_resent_with_the_same_request_id_after_a_lost_response(
+def test_request_that_got_no_response_is_resent_with_the_same_request_id(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
@@ -81,7 +81,9 @@ def test_write_is_resent_with_the_same_request_id_after_a_lost_response(
     assert first.body == second.body == b"v"
 
 
-def test_each_write_has_its_own_request_id(run: Run, manager: Canned, context: Context) -> None:
+def test_running_secret_create_twice_sends_two_different_request_ids(
+    run: Run, manager: Canned, context: Context
+):
     manager.on("POST /v1/secrets", CREATED)
     for _ in range(2):
         run("secret", "create", "db", stdin=b"v")
@@ -120,7 +122,9 @@ def test_connection_error_on_a_manager_host_suggests_unlocking_the_manager(
     assert ("new address" in message) is has_several
 
 
-def test_error_explains_that_admin_socket_flag_took_the_file_argument_as_its_value(run, tmp_path):
+def test_admin_socket_flag_followed_by_a_backup_path_gives_a_hint_about_argument_order(
+    run, tmp_path
+):
     for name, is_mistake in (("t.backup", True), ("admin.sock", False)):
         done = run("backup", "create", "--admin-socket", str(tmp_path / name))
         assert done.code == 5
@@ -198,7 +202,7 @@ def test_client_sends_the_newest_revision_that_it_has_seen(
     assert files.seen("lab").revision == NEW
 
 
-def test_client_treats_revision_of_a_restored_store_as_newer_despite_its_lower_number(
+def test_client_accepts_a_lower_store_revision_number_after_a_backup_restore(
     run: Run, manager: Canned, context: Context, files: ContextFiles
 ) -> None:
     manager.on("GET /v1/secrets", NO_SECRETS)
@@ -351,7 +355,7 @@ def test_failed_certificate_renewal_warns_and_is_not_retried(
     assert files.load("lab").chain_pem == before.chain_pem
 
 
-def test_renewed_certificate_for_another_key_is_rejected(
+def test_client_rejects_a_renewed_certificate_that_does_not_match_its_private_key(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     from base64 import b64encode
@@ -383,7 +387,7 @@ def test_non_json_response_gives_a_one_line_error_without_its_body(
 
 
 @pytest.mark.threat("T-08")
-def test_client_sends_no_secret_to_a_node_with_a_server_certificate(
+def test_client_sends_no_secret_to_a_node_posing_as_a_manager(
     run: Run, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
     """A certificate from the cluster's CA that is valid for TLS servers is not enough. The client
@@ -425,7 +429,9 @@ def test_lost_response_followed_by_an_outage_raises_outcome_unknown(
     assert len({received.headers["strongroom-request-id"] for received in manager.requests}) == 1
 
 
-def test_refusal_after_a_lost_response_warns_that_the_write_may_still_apply(run, manager, context):
+def test_client_warns_that_the_first_attempt_may_still_succeed_if_a_retry_is_refused(
+    run, manager, context
+):
     """A write whose response never came may still be queued at a slow manager, and succeed after
     its retry was refused.
     """

@@ -37,7 +37,7 @@ def save_context_due_for_renewal(files, authority, *managers):
 
 
 @pytest.mark.parametrize("hours", [2, 14 * 24, -40 * 24])
-def test_next_manager_renews_certificate_if_the_first_has_a_wrong_clock(
+def test_client_certificate_renewal_skips_a_manager_with_a_wrong_clock(
     files, authority, manager, second_manager, hours
 ):
     before = save_context_due_for_renewal(files, authority, manager, second_manager)
@@ -74,9 +74,7 @@ def test_operator_can_connect_after_the_only_managers_clock_is_corrected(
     assert files.load_previous("lab") is None
 
 
-def test_command_exits_3_if_a_manager_with_a_wrong_clock_refuses_a_certificate_it_signed(
-    run, files, authority, manager
-):
+def test_cli_exits_3_if_its_renewed_certificate_is_not_yet_valid(run, files, authority, manager):
     save_context_due_for_renewal(files, authority, manager)
     serve_renewals(manager, authority, 2)
     assert run("secret", "ls").code == 3

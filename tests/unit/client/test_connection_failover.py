@@ -63,9 +63,7 @@ def test_manager_that_last_responded_is_tried_first(run, two_managers, manager, 
     assert len(second_manager.requests) == 3
 
 
-def test_each_new_connection_first_tries_the_manager_address_that_the_user_configured(
-    run, two_managers, files, manager
-):
+def test_client_tries_the_user_configured_manager_address_first(run, two_managers, files, manager):
     run("context", "use", "lab", "--manager", manager.endpoint)
     for count in (1, 2):
         connection = Connection(files, files.load("lab"), Clock(), Entropy())
@@ -115,7 +113,7 @@ def test_client_skips_a_manager_that_hangs(run, files, authority, manager, hung_
     assert files.seen("lab").last_good == manager.endpoint
 
 
-def test_slow_handshake_continues_while_the_next_manager_is_tried(
+def test_client_still_connects_to_a_slow_manager_if_the_fallback_manager_hangs(
     run, files, authority, hung_socket
 ):
     served = authority.issue(Kind.MANAGER, "m1")
@@ -147,7 +145,7 @@ def test_status_prefers_a_manager_that_has_a_majority(
     assert shown in run("status", "--format", "json").out
 
 
-def test_status_fails_for_removed_operator_although_isolated_manager_responds(
+def test_removed_operator_gets_a_status_error_even_if_one_manager_missed_the_removal(
     run, two_managers, manager, second_manager
 ):
     """A manager that is cut off from the others does not know that an operator was removed, and
@@ -171,7 +169,7 @@ def test_event_stream_fails_over_to_a_manager_with_a_majority(
 
 
 @pytest.mark.parametrize(("response", "is_renewed"), [(NO_QUORUM, True), ((0, None), False)])
-def test_certificate_renewal_is_retried_after_a_refusal_but_not_after_a_lost_response(
+def test_certificate_renewal_tries_the_next_manager_on_an_error_but_not_on_no_response(
     run, two_managers, files, authority, manager, second_manager, response, is_renewed
 ):
     before = files.load("lab")._replace(renew_at=0)
@@ -196,7 +194,7 @@ def test_operation_unknown_to_an_older_manager_advises_an_upgrade(run, context, 
     assert "`strongroom upgrade finish`" in done.err
 
 
-def test_client_on_manager_host_falls_back_to_loopback_and_then_prefers_it(
+def test_client_on_a_manager_host_uses_loopback_if_the_saved_address_is_unreachable(
     run, files, authority, manager, tmp_path, monkeypatch
 ):
     settings = tmp_path / "manager.toml"

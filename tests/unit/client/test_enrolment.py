@@ -54,7 +54,7 @@ def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry
     assert "--rotate" not in errors
 
 
-def test_error_for_a_taken_context_name_suggests_another_name_before_suggesting_removal(
+def test_error_for_a_duplicate_context_name_first_suggests_choosing_a_different_name(
     files, context
 ):
     with pytest.raises(AlreadyExists, match=r"--context NAME.*context rm.*deletes .*key"):

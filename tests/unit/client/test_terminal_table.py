@@ -58,7 +58,7 @@ def test_narrow_table_prints_columns_that_do_not_fit_as_notes_below_the_rows():
     ]
 
 
-def test_long_node_name_of_an_ended_task_does_not_hide_version_columns():
+def test_one_long_node_name_does_not_push_the_version_columns_out_of_a_table():
     headings = "NODE", "DESIRED", "SECRET", "VERSION", "MOUNTED", "SINCE"
     rows = [("n1", "running", f"shop-api-password-{n}", n, n, f"{n} min ago") for n in range(7)]
     lines = render_table(80, headings, [*rows, ("n" * 37, "shutdown", None, None, None, None)])
@@ -67,7 +67,7 @@ def test_long_node_name_of_an_ended_task_does_not_hide_version_columns():
     assert lines[10] == "  desired: shutdown"
 
 
-def test_narrow_table_first_drops_a_file_name_column_that_only_repeats_secret_names():
+def test_narrow_table_drops_a_column_that_only_repeats_the_secret_names():
     rows = [(f"password-{n}", f"password-{n}", n) for n in range(5)]
     assert render_table(25, ("SECRET", "TARGET", "VERSION"), rows)[:3] == [
         "SECRET      VERSION",

@@ -49,7 +49,7 @@ def build_values(size: int, *names: str) -> wire.Values:
     return wire.Values(tuple(wire.Value(name, 1, bytes(size)) for name in names))
 
 
-def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
+def test_service_list_split_across_messages_is_applied_when_the_last_message_arrives() -> None:
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     assert session.on_message(1, wire.ManifestPart(0, (RED_SERVICE,)), 0.0) == []
@@ -60,13 +60,13 @@ def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
 @pytest.mark.parametrize(
     "last", [wire.Snapshot(revision(1), (), parts=2), wire.ManifestPart(2, ())], ids=["end", "gap"]
 )
-def test_a_snapshot_that_lacks_a_part_is_not_applied(last: wire.FromManager) -> None:
+def test_agent_reconnects_if_a_service_list_arrives_incomplete(last: wire.FromManager) -> None:
     session = open_session(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
     assert list_types(session.on_message(1, last, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_parts_from_lost_connection_do_not_complete_later_snapshot() -> None:
+def test_half_received_service_list_is_discarded_when_the_connection_closes() -> None:
     session = open_session(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
     session.on_closed(1, 0.0)
@@ -115,7 +115,7 @@ def build_session_with_failed_red() -> Session:
     return session
 
 
-def test_permanently_failed_service_is_not_retried_when_another_service_changes() -> None:
+def test_updating_one_service_does_not_retry_a_delivery_to_another_that_ran_out_of_space() -> None:
     session = build_session_with_failed_red()
     assert session.on_tick(RETRY_FAILED_S) == []
     session.on_message(1, seal_values(("b", 2)), 0.0)
@@ -127,14 +127,14 @@ def test_permanently_failed_service_is_not_retried_when_another_service_changes(
     assert work.values.keys() == {VersionKey("b", 2)}
 
 
-def test_failed_service_is_retried_when_its_assignment_changes() -> None:
+def test_failed_secret_delivery_is_retried_when_the_secret_is_rotated() -> None:
     session = build_session_with_failed_red()
     session.on_message(1, seal_values(("a", 2)), 0.0)
     delta = wire.Delta(revision(1), revision(2), (build_service_assignment("red", ("a", 2)),), ())
     assert collect_faults(find_apply(session.on_message(1, delta, 0.0))) == {}
 
 
-def test_agent_requests_the_secrets_of_a_failed_service_again_when_space_is_freed() -> None:
+def test_failed_secret_delivery_is_retried_when_space_is_freed() -> None:
     session = build_session_with_failed_red()
     assert list_sent(session.on_space_freed([RED], 0.0), wire.Resync) == [
         wire.Resync(BLUE_HELD.mounted)
@@ -144,7 +144,7 @@ def test_agent_requests_the_secrets_of_a_failed_service_again_when_space_is_free
     assert collect_faults(find_apply(todo)) == {}
 
 
-def test_secrets_over_the_memory_limit_are_dropped_and_refetched_in_batches() -> None:
+def test_agent_fetches_secrets_in_batches_if_they_do_not_fit_in_memory_together() -> None:
     """Managers of earlier releases send all the secret values that a node lacks at once, which may
     exceed the agent's memory limit. The agent must write those that fit, discard the rest, and then
     ask for the rest again.
@@ -182,7 +182,7 @@ def test_secrets_over_the_memory_limit_are_dropped_and_refetched_in_batches() ->
     assert not list_sent(session.on_tick(now_s + RETRY_FAILED_S), wire.Resync)
 
 
-def test_lease_expiry_wipes_files_even_if_the_latest_update_of_their_service_was_refused() -> None:
+def test_failed_update_does_not_prevent_wiping_secret_files_when_the_lease_expires() -> None:
     held = build_service_assignment("red", ("a", 1), wipe=True)
     session = open_session(Session(FACTS, revision(1), (held,), Grant(0.0, 10.0), lambda: 0.5))
     placeholder = replace(held, uid=-1, files=(), fault="too large")

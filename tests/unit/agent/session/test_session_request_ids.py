@@ -21,7 +21,7 @@ def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
     return [effect.request_ids for effect in todo if isinstance(effect, effects.Apply)]
 
 
-def test_request_id_is_logged_once_if_its_change_is_applied_successfully() -> None:
+def test_successful_file_update_logs_its_request_id_only_once() -> None:
     session = open_session(new_session())
     assert list_request_ids(
         session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)
@@ -33,7 +33,7 @@ def test_request_id_is_logged_once_if_its_change_is_applied_successfully() -> No
     assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
-def test_request_id_is_logged_at_each_attempt_until_its_change_is_applied() -> None:
+def test_each_retry_of_a_file_update_logs_the_original_request_id() -> None:
     """The agent logs each file update with the id of the API request that caused it. If the update
     fails, each retry must carry that id again, along with the ids of any later requests, newest
     first.
@@ -51,7 +51,8 @@ def test_request_id_is_logged_at_each_attempt_until_its_change_is_applied() -> N
     assert list_request_ids(session.on_node_change(RETRY_FAILED_S)) == [()]
 
 
-def test_request_id_is_still_logged_if_file_delivery_had_to_wait_for_a_lease() -> None:
+def test_delayed_secret_delivery_is_logged_with_the_original_request_id() -> None:
+    """The agent delays the delivery until a manager grants it a lease to keep secret files."""
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     snapshot = wire.Snapshot(
@@ -73,7 +74,7 @@ def test_request_id_of_a_rejected_update_is_not_logged() -> None:
     assert list_request_ids(session.on_message(1, wire.Snapshot(revision(8), ()), 0.0)) == [()]
 
 
-def test_evicting_a_node_clears_its_pending_request_ids() -> None:
+def test_agent_forgets_request_ids_when_its_node_is_evicted() -> None:
     session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))

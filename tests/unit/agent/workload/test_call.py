@@ -123,7 +123,7 @@ def test_a_large_value_is_read_whole(tmp_path: Path) -> None:
     ],
     ids=["nothing", "no line", "cut short", "too long a line", "refused"],
 )
-def test_truncated_or_refused_response_raises_error(
+def test_client_raises_on_a_truncated_response_or_an_error_response(
     tmp_path: Path, raw: bytes, meaning: type[Exception]
 ) -> None:
     with pytest.raises(meaning):

@@ -43,9 +43,10 @@ def keep_alive():
 
 @pytest.mark.threat("T-173")
 @pytest.mark.control("T-173", without="agent/workload/connection.py::_expects_another_request")
-async def test_agent_closes_used_connections_so_that_a_forked_client_cannot_get_the_wrong_secret(
+async def test_forked_client_does_not_receive_a_secret_requested_by_another_process(
     sockets, monkeypatch
 ):
+    """The agent closes each used connection, so processes cannot share one after a fork."""
     command = [PYTHON, "-IS", "-c", FORKING, sockets.server.socket_path("red")]
     assert await asyncio.to_thread(subprocess.check_output, command, timeout=60) == b"red"
     monkeypatch.setattr(connection.Connection, "_expects_another_request", lambda _self: True)

@@ -118,7 +118,7 @@ async def test_timeout_runs_from_the_start_of_each_request(connect):
     assert pair.connection.is_finished
 
 
-async def test_large_response_is_included_in_the_buffered_byte_count_until_it_is_fully_sent(
+async def test_response_counts_as_buffered_until_fully_sent(
     connect,
 ):
     pair = connect(value=bytes(1 << 23))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_root
 WRITTEN = datetime(2020, 1, 1, tzinfo=UTC)
 
 
-def test_reported_write_time_is_unchanged_when_file_is_touched_for_watchers(tmp_path):
+def test_touching_a_secret_file_does_not_change_its_reported_delivery_time(tmp_path):
     node = Node(tmp_path)
     with unmount_afterwards(tmp_path), closing(node.table):
         assert node.apply(red(db(1)), s11=b"old") == ""

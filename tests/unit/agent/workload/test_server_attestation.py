@@ -76,7 +76,9 @@ async def test_missing_secret_gives_permission_denied(workload: WorkloadServer) 
 
 
 @pytest.mark.needs_root
-async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
+async def test_service_socket_is_accessible_only_to_the_user_and_group_of_the_service(
+    tmp_path: Path,
+):
     """The socket has mode 0660 and the service's uid and gid, and its directory has mode 0750."""
     server = WorkloadServer(tmp_path / "run", InMemoryLocalApi({"red": {}}))
     path = await server.open("red", "red", 61_001, 61_002)
@@ -94,7 +96,7 @@ async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
 
 @pytest.mark.threat("T-19")
 @pytest.mark.needs_root
-async def test_another_uid_is_refused_even_if_it_reaches_the_socket(tmp_path: Path) -> None:
+async def test_service_socket_refuses_a_caller_with_the_wrong_uid(tmp_path: Path) -> None:
     """Even root is refused, because it does not have the service's uid."""
     server = WorkloadServer(tmp_path / "run", InMemoryLocalApi({"red": {"db": b"v"}}))
     path = await server.open("red", "red", 61_001, 61_001)
@@ -209,7 +211,7 @@ async def test_second_agent_cannot_use_the_socket_directory_of_a_running_agent(
     await other.close_all()
 
 
-async def test_control_socket_is_private_and_reports_agent_status_and_unknown_services(
+async def test_agent_serves_status_queries_on_an_owner_only_control_socket(
     tmp_path: Path,
 ):
     """The agent's control socket has mode 0600, so only its owner can connect. A query about a

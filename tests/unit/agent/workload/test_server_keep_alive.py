@@ -203,7 +203,7 @@ async def test_busy_connections_do_not_starve_other_connections_or_services(sock
 
 
 @pytest.mark.threat("T-174")
-async def test_client_that_reads_no_responses_has_a_bounded_buffer_and_delays_no_other_service(
+async def test_clients_that_never_read_responses_do_not_block_other_services(
     sockets,
 ):
     clients = [sockets.connect().send(build_request("big")) for _ in range(20)]
@@ -261,9 +261,9 @@ async def test_queued_request_is_refused_after_connecting_process_exits(sockets)
 
 @pytest.mark.threat("T-173")
 @pytest.mark.control("T-173", without="agent/workload/peers.py::attested")
-async def test_connection_outlives_the_process_that_opened_it_only_if_peer_checks_are_disabled(
-    sockets, monkeypatch
-):
+async def test_connection_is_closed_after_the_connecting_process_exits(sockets, monkeypatch):
+    """With the agent's check of the connecting process disabled, the connection stays open."""
+
     def anybody(_socket, _allowed):
         return contextlib.nullcontext(connection.Peer(0, 0, 0, None))
 

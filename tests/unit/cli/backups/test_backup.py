@@ -78,7 +78,9 @@ def test_incremental_backup_request_identifies_its_base_backup_by_revision_and_d
     assert not (tmp_path / "c").exists()
 
 
-def test_backup_ls_and_verify_match_an_incremental_backup_with_its_base(run: Run, tmp_path: Path):
+def test_backup_ls_and_verify_detect_whether_an_incremental_backup_has_its_base_backup(
+    run: Run, tmp_path: Path
+):
     for path in (WHOLE, INCREMENT):
         shutil.copy(path, tmp_path)
     rows = json.loads(run("backup", "ls", str(tmp_path), "--format", "json").out)
@@ -112,7 +114,7 @@ def test_refused_backup_leaves_no_file(run: Run, manager: Canned, tmp_path: Path
     assert not (tmp_path / "b.part").exists()
 
 
-def test_backup_verify_lists_the_contents_and_the_keys_that_open_it(
+def test_backup_verify_shows_what_a_backup_contains_and_which_keys_can_decrypt_it(
     run: Run, tmp_path: Path
 ) -> None:
     key = tmp_path / "key"
@@ -133,9 +135,7 @@ def test_backup_verify_lists_the_contents_and_the_keys_that_open_it(
     assert "not a recovery key" in refused.err
 
 
-def test_backup_verify_refuses_foreign_newer_truncated_and_altered_files(
-    run: Run, tmp_path: Path
-) -> None:
+def test_backup_verify_refuses_damaged_files_and_unknown_formats(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "f"
     for content, message in (
         (b"anything else", "not a backup"),
@@ -231,7 +231,7 @@ def test_creating_an_incremental_backup_warns_if_an_earlier_backup_is_missing(
 
 
 @pytest.mark.needs_root
-def test_incremental_backup_warns_if_saved_outside_the_directory_of_its_scheduled_base(
+def test_incremental_backup_warns_if_the_scheduler_might_delete_its_base_backup(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     """An incremental backup is useless without its base backup. The scheduler deletes its old
@@ -251,9 +251,7 @@ def test_incremental_backup_warns_if_saved_outside_the_directory_of_its_schedule
     assert f"the schedule deletes {base.name} unless" in done.err
 
 
-def test_damaged_backup_is_not_reported_as_wrong_key_or_missing_base(
-    run: Run, tmp_path: Path
-) -> None:
+def test_backup_verify_reports_a_damaged_backup_as_damaged(run: Run, tmp_path: Path) -> None:
     key, damaged = tmp_path / "key", tmp_path / "damaged"
     key.write_text(KNOWN["unlock_key"])
     damaged.write_bytes(CONTENT.replace(b'"records":44', b'"records":45'))

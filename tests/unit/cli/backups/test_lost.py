@@ -8,7 +8,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 
-def test_discarding_versions_missing_from_a_backup_warns_that_secrets_revert_to_old_values(
+def test_discarding_secret_versions_after_a_restore_warns_that_nodes_will_get_old_values(
     run: Run, manager: Canned, context: Context
 ) -> None:
     rows = [
@@ -22,7 +22,7 @@ def test_discarding_versions_missing_from_a_backup_warns_that_secrets_revert_to_
     assert "go back to the store's value of db;" in done.err
 
 
-def test_discarding_a_lost_secret_version_gives_no_warning_if_no_node_still_has_it(
+def test_discarding_a_secret_version_that_no_node_has_gives_no_rollback_warning(
     run, manager, context
 ):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": MUST_ROTATE, "held": []}
@@ -32,7 +32,7 @@ def test_discarding_a_lost_secret_version_gives_no_warning_if_no_node_still_has_
     assert "go back" not in run("backup", "lost", "--discard", "db").err
 
 
-def test_backup_lost_command_lists_secrets_that_nodes_would_get_if_readmitted(
+def test_report_after_a_restore_lists_the_secrets_that_each_node_would_get_if_readmitted(
     run, manager, context
 ):
     pay = {"service": "pay", "secrets": ["card:1"], "configs": [], "certificate": False}
@@ -53,7 +53,7 @@ def test_backup_lost_command_lists_secrets_that_nodes_would_get_if_readmitted(
     assert json.loads(run("backup", "lost", "--new", "--format", "json").out) == new
 
 
-def test_backup_lost_command_advises_an_upgrade_if_the_manager_is_too_old_for_a_flag(
+def test_previewing_node_readmission_advises_an_upgrade_if_the_manager_is_too_old(
     run, manager, context
 ):
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
@@ -70,7 +70,7 @@ def test_advice_to_rotate_old_passwords_goes_to_standard_error(run, manager, con
     assert done.err.endswith("\n  strongroom secret rotate db --generate\n")
 
 
-def test_backup_lost_command_does_not_report_a_running_rotation_as_paused(run, manager, context):
+def test_secret_rotation_running_after_a_restore_is_not_reported_as_paused(run, manager, context):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": ROTATING, "detail": ""}
     manager.on("POST /v1/lost-versions/rotate", (200, {"lost": [row], "paused": True}))
     assert "paused" not in run("backup", "lost", "--rotate").err

@@ -74,7 +74,7 @@ def test_recover_quorum_requires_the_exact_confirmation_phrase(
     assert ("POST /admin/recover-quorum" in _list_requests(admin)) == (code == 0)
 
 
-def test_recover_quorum_with_yes_skips_the_prompt(
+def test_yes_flag_skips_the_confirmation_prompt_of_recover_quorum(
     run: Run, admin: Canned, words: tuple[str, ...]
 ) -> None:
     done = run(*words, "--yes")
@@ -95,7 +95,7 @@ def test_recover_quorum_recommends_the_await_admission_flag_but_leaves_it_off_by
     assert json.loads(admin.requests[-1].body).get("await_admission", False) == bool(flags)
 
 
-def test_recover_quorum_prints_how_to_readmit_members_suspended_by_an_earlier_recovery(
+def test_recover_quorum_prints_commands_to_readmit_locked_out_nodes_and_operators(
     run, admin, words
 ):
     right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}

@@ -74,7 +74,7 @@ def test_secret_rotate_polls_a_staged_rollout_and_prints_each_new_task_state(
 
 
 @pytest.mark.parametrize(("state", "code"), [("running", 4), ("paused", 6)])
-def test_secret_rotate_says_if_its_rollout_is_blocked_by_a_node_that_keeps_an_old_file(
+def test_secret_rotate_reports_a_node_that_will_not_replace_its_secret_file(
     run: Run, manager: Canned, context: Context, state: str, code: int
 ) -> None:
     stub_rotation(
@@ -88,7 +88,7 @@ def test_secret_rotate_says_if_its_rollout_is_blocked_by_a_node_that_keeps_an_ol
     assert "node ls" not in done.err
 
 
-def test_secret_rotate_merges_incremental_rollout_updates_into_a_complete_progress_report(
+def test_secret_rotate_merges_partial_progress_updates_into_one_json_report(
     run: Run, manager: Canned, context: Context
 ) -> None:
     whole = build_rollout("running", "done", "pending", "released", step=2)

@@ -58,7 +58,7 @@ def test_ca_rotate_prints_each_step_and_waits_through_an_outage(run: Run, manage
 @pytest.mark.usefixtures("context")
 @pytest.mark.parametrize("role", ["control", "workload"])
 @pytest.mark.parametrize(("flags", "code"), [(("--detach",), 0), ((), 130)])
-def test_ca_rotate_that_stops_waiting_advises_a_rerun_only_for_the_control_plane_ca(
+def test_interrupted_ca_rotate_suggests_running_again_only_for_the_control_plane_ca(
     run, manager, monkeypatch, role, flags, code
 ):
     def press_ctrl_c(_seconds):

@@ -237,7 +237,7 @@ def test_unlock_prompts_without_echo_on_a_terminal(admin: Canned) -> None:
     assert admin.get_only_request().json == {"unlock_key": KEY}
 
 
-def test_join_sends_token_and_key_and_prints_progress(
+def test_join_command_sends_the_join_token_and_the_unlock_key(
     run: Run, admin: Canned, tmp_path: Path
 ) -> None:
     steps = encode_lines({"step": "becoming a learner"}, {"step": "catching up"}, {"done": True})
@@ -282,7 +282,7 @@ def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, adm
 
 
 @pytest.mark.parametrize("disk", ["sealed", "open"])
-def test_status_warns_that_a_stolen_disk_is_safe_only_if_it_never_held_an_unlock_key(
+def test_status_warns_that_disk_theft_protection_requires_keeping_unlock_keys_off_disk(
     run: Run, admin: Canned, disk: str
 ) -> None:
     how = {"by": "tpm", "stolen_disk": disk, "stolen_machine": "open", "root": "open"}
@@ -422,7 +422,7 @@ def test_enrol_errors_do_not_echo_the_token(run: Run, home: Path, token: str) ->
 
 
 @pytest.mark.parametrize("others", [(), ("other",), ("other", "third")])
-def test_restore_prints_commands_that_reach_the_restored_cluster(
+def test_backup_restore_prints_the_commands_to_run_next(
     run: Run,
     admin: Canned,
     files: ContextFiles,

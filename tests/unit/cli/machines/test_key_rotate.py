@@ -17,7 +17,7 @@ def build_progress(number: int) -> tuple[int, object]:
     return 200, {"epoch": 2, "left": number}
 
 
-def test_key_rotate_rotates_only_once_and_logs_progress_despite_lost_responses(
+def test_key_rotate_starts_only_one_rotation_even_if_requests_are_retried(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key, "LOG_EVERY_S", 0.0)

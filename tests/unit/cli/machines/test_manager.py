@@ -26,7 +26,7 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     assert [request.path for request in manager.requests].count("/v1/managers") == 2
 
 
-def test_manager_rm_says_that_removal_continues_after_timeout_or_detach(
+def test_manager_rm_says_that_removal_continues_in_the_background_when_it_stops_waiting(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("DELETE /v1/managers/m3", (200, REMOVING))

@@ -108,7 +108,7 @@ async def test_suggested_commands_repeat_the_context_flag(
     assert plain == {"setup", "unlock", "status --admin-socket"}
 
 
-async def test_status_counts_the_compromised_secrets_that_it_does_not_list(
+async def test_status_says_how_many_compromised_secrets_are_not_shown(
     unhealthy_cluster: InitialisedCluster, show_status, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     of_another_team = show_status(await read_status(unhealthy_cluster, cluster.RED))
@@ -118,7 +118,7 @@ async def test_status_counts_the_compromised_secrets_that_it_does_not_list(
     assert "More exposed secrets: 15." in show_status(await read_status(unhealthy_cluster))
 
 
-async def test_status_shows_the_full_text_of_problems_that_have_no_identifying_code(
+async def test_status_prints_problems_in_full_if_the_manager_is_too_old_to_classify_them(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     """Managers up to release 0.4.0 describe a cluster problem only in text, without a code for its
@@ -147,7 +147,7 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
     assert run("status", "--format", "table").out == piped  # still on the terminal
 
 
-async def test_status_says_that_disk_protection_assumes_no_unlock_key_was_ever_written_to_disk(
+async def test_status_warns_that_disk_theft_protection_requires_keeping_unlock_keys_off_disk(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     assert '"sealed" assumes that no unlock key was ever written' in show_status(
@@ -194,7 +194,7 @@ async def test_status_hides_production_advice_only_for_the_dev_cluster(
     assert shown.endswith("`strongroom status --format table`.\n")
 
 
-def test_status_of_locked_manager_suggests_unlock_with_the_same_socket(
+def test_status_of_a_locked_manager_prints_the_command_to_unlock_it(
     show_status, admin: Canned, tmp_path: Path
 ) -> None:
     admin.on(

@@ -76,7 +76,7 @@ def test_lost_response_to_token_creation_prints_a_command_to_remove_the_token(
     assert f"run `strongroom {words[0]} rm " in done.err
 
 
-def test_token_create_and_operator_add_send_their_flags(
+def test_token_create_and_operator_add_turn_flags_into_request_fields(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/tokens", (201, MADE))
@@ -138,8 +138,7 @@ def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     assert done.code == 0
 
 
-def test_operator_rm_lists_tokens_left_by_the_removed_operator_even_on_an_older_manager(
-    run, manager, context
-):
+def test_removing_an_operator_says_how_to_remove_their_leftover_tokens(run, manager, context):
+    """The manager responds as earlier releases do, with only the ids of the tokens."""
     manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
     assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err

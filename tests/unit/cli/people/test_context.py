@@ -183,7 +183,7 @@ def test_context_keeps_a_user_supplied_address_that_managers_do_not_advertise(
     assert f"endpoints: {manager.endpoint},127.0.0.1:1" in run("context", "show").out
 
 
-def test_context_use_command_saves_the_manager_flag_as_the_first_address_to_try(
+def test_context_use_can_point_the_client_at_a_new_manager_address(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     """If a cluster's only manager has moved, the client cannot learn the new address from another

@@ -118,7 +118,7 @@ def test_secret_rotate_json_includes_the_rollouts_progress(
     }
 
 
-def test_secret_label_command_sends_label_changes_and_the_keep_services_flag(
+def test_secret_label_command_turns_flags_into_request_fields(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {}}))
@@ -128,7 +128,7 @@ def test_secret_label_command_sends_label_changes_and_the_keep_services_flag(
     assert manager.requests.pop().json["keep_services"] is True
 
 
-def test_secret_rm_adds_the_secret_name_to_an_error_that_lacks_it(run, manager, context):
+def test_secret_rm_says_which_secret_could_not_be_removed(run, manager, context):
     manager.on("DELETE /v1/secrets/db", (200, {"name": "db"}))
     in_use = {"code": "secret_in_use", "message": "web refers to it"}
     manager.on("DELETE /v1/secrets/other", (409, in_use))
@@ -146,7 +146,7 @@ def test_secret_name_with_path_traversal_is_refused_before_any_request(
     assert manager.requests == []
 
 
-def test_secret_ls_counts_the_services_that_the_caller_cannot_see(
+def test_secret_ls_shows_only_a_count_for_services_hidden_from_the_caller(
     run: Run, manager: Canned, context: Context
 ) -> None:
     rows = [

@@ -57,7 +57,7 @@ def test_ls_sends_its_filter_and_a_request_id_with_every_page(run, manager, cont
     assert all("strongroom-request-id" in request.headers for request in manager.requests)
 
 
-def test_pruning_all_secrets_keeps_paginating_after_a_page_shorter_than_the_limit(
+def test_secret_prune_all_processes_every_page_of_the_secret_list(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/secrets", build_paginator("secrets", 5, most=2))

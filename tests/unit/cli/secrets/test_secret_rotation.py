@@ -125,7 +125,7 @@ def test_create_refuses_invalid_generator_flags_before_any_request(
     assert manager.requests == []
 
 
-def test_secret_rotate_waits_until_the_generated_version_becomes_primary(
+def test_secret_rotate_waits_until_the_generated_value_is_the_current_version(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(
@@ -176,7 +176,7 @@ def test_rotate_exits_4_if_it_is_still_queued_at_the_timeout(
     assert "still queued" in last
 
 
-def test_secret_rotate_does_not_mistake_a_later_rotation_for_the_one_it_requested(
+def test_secret_rotate_does_not_report_success_for_a_rotation_that_it_did_not_start(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_rotation(manager, build_status(operation="o2", version=3, step="done"))
@@ -196,7 +196,7 @@ def test_secret_rotate_sends_its_overlap_and_on_failure_flags(
 @pytest.mark.parametrize(
     ("urgent", "state", "code"), [(True, "failing", 4), (True, "pinned", 0), (False, "failing", 0)]
 )
-def test_secret_rotate_warns_if_an_old_version_has_not_been_revoked_yet(
+def test_secret_rotate_warns_if_an_old_password_is_not_yet_revoked(
     run: Run, manager: Canned, context: Context, urgent: bool, state: str, code: int
 ) -> None:
     owed = [{"version": 1, "state": state, "reason": "why"}]
@@ -235,7 +235,7 @@ def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
 
 
 @pytest.mark.parametrize("flags", [("--canary", "1"), ("--expires", "30d"), ("FILE",)])
-def test_secret_rotate_refuses_generate_flag_with_a_file_or_with_expires_or_canary_flag(
+def test_secret_rotate_refuses_arguments_that_conflict_with_the_generate_flag(
     run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
     done = run("secret", "rotate", "db", *flags, "--generate")
@@ -257,7 +257,7 @@ def test_secret_rotate_refuses_generate_flag_with_a_file_or_with_expires_or_cana
         (("--keep", "3"), "PATCH /v1/secrets/db", {"keep": 3}),
     ],
 )
-def test_secret_update_sends_the_request_that_matches_its_flags(
+def test_secret_update_turns_rotation_flags_into_api_requests(
     run: Run,
     manager: Canned,
     context: Context,
@@ -333,7 +333,7 @@ def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
     return 200, {"managers": rows}
 
 
-def test_hook_test_command_works_if_the_only_manager_advertises_an_unreachable_address(
+def test_rotation_hook_can_be_tested_if_the_only_manager_advertises_a_wrong_address(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{find_free_ports(1)[0]}"))
@@ -425,7 +425,7 @@ def test_secret_rotate_counts_updated_nodes_and_lists_those_without_the_new_vers
     assert message in done.out + done.err
 
 
-def test_secret_rotate_lists_versions_that_were_revoked_while_its_rotation_was_queued(
+def test_secret_rotate_lists_the_secret_versions_revoked_since_the_command_started(
     run: Run, manager: Canned, context: Context
 ) -> None:
     revoked = [{"version": n, "at": f"2027-01-0{2 * n + 1}", "checked": True} for n in range(3)]

@@ -244,7 +244,7 @@ def test_service_update_refuses_the_rollback_flag_together_with_other_changes(
     assert "--rollback takes no other changes" in done.err
 
 
-def test_ls_shows_failing_tasks(run: Run, manager: Canned, context: Context) -> None:
+def test_service_ls_shows_the_number_of_failing_tasks(run: Run, manager: Canned, context: Context):
     listed = {**SERVICE, "tasks_running": 2, "tasks_desired": 2, "tasks_failing": 1}
     manager.on("GET /v1/services", (200, {"services": [listed]}))
     assert "web   2/2 (1 failing)  db,key" in run("service", "ls").out
@@ -310,7 +310,7 @@ def test_service_ps_still_shows_file_names_on_an_80_column_terminal(
     assert max(map(len, shown.splitlines())) <= 80
 
 
-def test_account_flag_sets_the_account_and_account_rm_clears_it(
+def test_unix_account_of_a_service_can_be_set_and_cleared(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_service(manager)
@@ -321,7 +321,7 @@ def test_account_flag_sets_the_account_and_account_rm_clears_it(
     assert sent[0]["spec"]["account"] == ""
 
 
-def test_service_rm_warns_that_nodes_keep_secret_versions_that_a_restored_store_lacks(
+def test_service_rm_warns_if_secret_files_will_stay_on_a_node_after_a_backup_restore(
     run: Run, manager: Canned, context: Context
 ) -> None:
     lost = [
@@ -376,7 +376,7 @@ def test_service_update_on_a_terminal_lists_all_changes_and_the_undo_command(
     assert max(map(len, detached)) <= 80
 
 
-def test_service_update_retried_after_a_conflict_prints_a_diff_against_the_latest_spec(
+def test_service_update_prints_an_up_to_date_diff_after_a_concurrent_change(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_service(manager)

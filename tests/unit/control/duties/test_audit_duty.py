@@ -129,7 +129,7 @@ async def test_old_encryption_key_is_deleted_once_its_records_are_reencrypted(
     assert sum(1 for _ in ExportReader(path, stores.root_key).read_records()) > 10
 
 
-async def test_unused_encryption_keys_are_deleted_together_and_the_deletion_is_audited(
+async def test_deletion_of_unused_encryption_keys_is_recorded_in_the_audit_log(
     stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     for _ in range(3):

@@ -118,7 +118,9 @@ async def test_ca_rotation_waits_until_every_member_has_the_new_trust_bundle(rot
     assert rotation.list_awaited_kinds() == []
 
 
-async def test_ca_rotation_waits_for_a_node_whose_renewed_certificate_was_already_expired(rotation):
+async def test_ca_rotation_does_not_skip_a_node_that_was_just_issued_an_expired_certificate(
+    rotation,
+):
     lab, now = rotation.lab, rotation.lab.clock.now()
     await rotation.open_session()
     await rotation.authorities.rotate(lab.context(), CONTROL)
@@ -137,7 +139,7 @@ async def test_ca_rotation_does_not_wait_for_removed_members(rotation: Rotation)
     assert rotation.list_awaited_kinds() == []
 
 
-async def test_each_ca_rotation_step_waits_for_a_node_not_yet_readmitted_after_a_restore(
+async def test_ca_rotation_waits_for_nodes_to_be_readmitted_after_a_backup_restore(
     rotation: Rotation,
 ):
     """A CA rotation does not wait for offline nodes whose certificates expired long ago. But a

@@ -216,7 +216,7 @@ async def test_another_manager_continues_an_interrupted_ca_rotation(rotation: Wo
     assert rotation.step() == "sign"
 
 
-async def test_second_rotate_request_returns_the_running_ca_rotation(rotation: WorkloadRotation):
+async def test_requesting_a_ca_rotation_twice_starts_only_one_rotation(rotation: WorkloadRotation):
     new = await rotation.start()
     again = await rotation.authorities.rotate(rotation.lab.context(), WORKLOAD)
     assert again.body["id"] == new
@@ -237,7 +237,7 @@ async def test_ca_rotation_is_refused_for_a_non_admin_or_an_unknown_kind_of_ca(
     assert rotation.step() == ""
 
 
-async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
+async def test_lagging_manager_learns_of_a_new_ca_before_issuing_a_certificate(
     rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
     """A manager that has not yet seen the start of a CA rotation must catch up before it issues a
@@ -261,7 +261,7 @@ async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
     assert len((await issuing).anchors) == 2
 
 
-async def test_ca_rotation_waits_indefinitely_for_a_node_not_yet_readmitted_after_a_restore(
+async def test_ca_rotation_waits_for_nodes_to_be_readmitted_after_a_backup_restore(
     rotation: WorkloadRotation,
 ) -> None:
     lab = rotation.lab
@@ -309,7 +309,7 @@ async def test_only_an_admin_sets_certificate_lifetime_and_only_within_bounds(
 
 
 @pytest.mark.control("T-213", without="cluster/protocol/lifetimes.py::check_lifetimes")
-async def test_one_year_certificate_lifetime_is_accepted_only_if_lifetime_validation_is_disabled(
+async def test_validation_prevents_a_one_year_lifetime_for_service_certificates(
     rotation: WorkloadRotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(InvalidRequest):
@@ -321,7 +321,7 @@ async def test_one_year_certificate_lifetime_is_accepted_only_if_lifetime_valida
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_ca_rotation_waits_for_certificates_signed_before_the_lifetime_was_shortened(
+async def test_ca_rotation_keeps_existing_certificates_trusted_if_the_lifetime_setting_is_cut(
     rotation: WorkloadRotation, is_running: bool
 ) -> None:
     """Shortening the certificate lifetime does not affect certificates that were already issued,
@@ -359,7 +359,7 @@ async def test_changing_the_certificate_lifetime_resets_the_rate_limit_for_renew
         await issuer.issue(*request)
 
 
-async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
+async def test_rate_limit_on_certificate_requests_resets_within_an_hour(
     rotation: WorkloadRotation,
 ) -> None:
     """A service needs a new certificate each time its node boots, and gets no files without one. If
@@ -378,7 +378,7 @@ async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
     assert (await issuer.issue(*request)).chain
 
 
-async def test_lagging_manager_issues_certificates_with_the_new_lifetime(
+async def test_lagging_manager_uses_the_latest_certificate_lifetime_setting(
     rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
     engine = WatchedEngine(stores.engine)

@@ -151,7 +151,7 @@ class TickingClock(ManualClock):
         return super().monotonic_s()
 
 
-async def test_pause_between_placement_rounds_grows_with_the_time_spent_checking_rollouts(
+async def test_task_scheduler_pauses_longer_when_checking_rollouts_is_slow(
     lab: ControlLab,
 ):
     duty = PlacementDuty(replace(lab.holder(), clock=TickingClock()))
@@ -206,7 +206,7 @@ async def test_old_records_of_requests_tokens_rollouts_and_removed_nodes_are_del
     assert lab.view.nodes.get(node_id) is None
 
 
-async def test_placement_audit_entries_name_the_manager_as_caller(lab: ControlLab) -> None:
+async def test_audit_log_attributes_task_placement_to_the_manager(lab: ControlLab) -> None:
     written: list[Write] = []
 
     def guarded(write: Write) -> Write:

@@ -43,7 +43,7 @@ def test_new_leader_gives_a_down_node_a_grace_period_to_reconnect() -> None:
     assert judge_node(states, down, 1_000.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_leader_elected_long_ago_gives_a_down_node_no_grace_period_to_reconnect() -> None:
+def test_down_node_counts_as_down_once_the_grace_period_after_a_leader_election_ends() -> None:
     assert (
         judge_node(NodeStates(0.0), build_status(NodeState.DOWN), DOWN_AFTER_S + 1)
         is NodeState.DOWN
@@ -56,7 +56,7 @@ def test_no_recheck_of_node_states_is_scheduled_while_all_nodes_are_ready() -> N
     assert states.next_look_s(5.0) is None
 
 
-def test_node_goes_from_unknown_to_down_as_soon_as_the_store_records_it_as_down() -> None:
+def test_node_recorded_as_down_in_the_store_counts_as_down_immediately() -> None:
     states = NodeStates(0.0)
     judge_node(states, build_status(NodeState.READY, THERE), 100.0)
     assert judge_node(states, build_status(NodeState.DOWN, THERE), 115.0) is NodeState.DOWN

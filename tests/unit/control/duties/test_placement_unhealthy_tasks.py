@@ -152,7 +152,7 @@ async def test_always_unhealthy_task_moves_at_most_five_times_an_hour(lab: Contr
     )
 
 
-async def test_task_still_avoids_a_node_where_it_was_unhealthy_after_its_history_is_trimmed(
+async def test_trimming_task_history_does_not_let_a_task_return_to_a_node_where_it_failed(
     lab: ControlLab,
 ):
     duty = await deploy_web(lab, 3)
@@ -228,7 +228,7 @@ async def test_unhealthy_tasks_are_moved_to_other_nodes_one_at_a_time(
     assert lab.get_placed_nodes("web") == {well, *spare}
 
 
-async def test_health_report_from_before_a_task_was_placed_does_not_make_it_count_as_healthy(
+async def test_new_task_does_not_inherit_a_healthy_status_from_an_old_report(
     lab: ControlLab,
 ):
     duty = await deploy_web(lab, 4, replicas=2)
@@ -275,7 +275,7 @@ async def test_unhealthy_task_stays_until_another_node_is_available(lab: Control
     assert get_node_of_web(lab) == "n2"
 
 
-async def test_stale_unhealthy_status_does_not_move_a_new_task_on_the_same_node(lab: ControlLab):
+async def test_new_task_does_not_inherit_the_unhealthy_status_of_its_predecessor(lab: ControlLab):
     duty = await deploy_web(lab, 1)
     await report_health(lab, "n1", healthy=False)
     (stored,) = lab.view.task_statuses.values()

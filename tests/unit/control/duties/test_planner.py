@@ -208,7 +208,7 @@ async def test_planning_cost_of_a_node_change_does_not_grow_with_cluster_size(ch
     assert await count_planning_lines(change, 400) <= 1.05 * await count_planning_lines(change, 20)
 
 
-async def test_task_moves_after_a_timeout_if_its_node_was_connected_to_a_dead_manager():
+async def test_task_is_moved_if_its_node_does_not_reconnect_after_a_manager_dies():
     cluster = Cluster()
     cluster.put_node("n1")
     cluster.put_status("n1", manager_id="m2")
@@ -226,7 +226,7 @@ async def test_task_moves_after_a_timeout_if_its_node_was_connected_to_a_dead_ma
     assert list(cluster.view.tasks) == ["web.n2"]
 
 
-async def test_long_planning_yields_to_event_loop_and_detects_concurrent_changes():
+async def test_planner_detects_a_node_change_made_while_it_is_placing_tasks():
     cluster = await build_cluster(400)
     for number in range(8):
         cluster.put_service(f"more-{number}", replicas=None, uid=10 + number)

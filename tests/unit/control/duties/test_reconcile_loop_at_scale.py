@@ -188,7 +188,7 @@ def build_secrets() -> list[SecretRecord]:
     return found
 
 
-def test_deadline_index_lists_exactly_the_secrets_with_a_version_that_may_retire_or_expire():
+def test_deadline_index_lists_exactly_the_secrets_that_have_a_time_limited_version():
     view = View(str.encode)
     known = build_secrets()
     for secret in known:

@@ -24,7 +24,7 @@ def set_clock_back(clock: ManualClock, by: timedelta = AHEAD) -> None:
     clock.jump(clock.now() - by)
 
 
-def test_timeouts_use_the_wall_clock_if_a_record_has_no_timestamp_in_the_future() -> None:
+def test_timeouts_follow_the_wall_clock_unless_a_stored_timestamp_is_in_the_future() -> None:
     clock = ManualClock()
     times, now_s = RecordClocks(clock), clock.now_s()
     assert times.now_s("a", None) == times.now_s("a", now_s - 5.0) == now_s
@@ -55,7 +55,7 @@ def test_timeouts_keep_running_if_a_record_has_a_timestamp_in_the_future() -> No
         pytest.param((100.0, 101.0, 102.0, 103.0), id="a further target is healthy at each look"),
     ],
 )
-def test_timeouts_run_steadily_if_a_future_dated_record_gets_a_newer_timestamp(
+def test_updating_a_record_dated_in_the_future_does_not_restart_its_timeouts(
     newest_s: tuple[float, ...],
 ):
     """A wrong clock can write a record whose timestamp is in the future. To avoid waiting until
@@ -71,7 +71,7 @@ def test_timeouts_run_steadily_if_a_future_dated_record_gets_a_newer_timestamp(
     assert readings == [100.0, 105.0, 110.0, 115.0]
 
 
-def test_elapsed_time_of_a_future_dated_record_is_forgotten_once_it_is_no_longer_tracked() -> None:
+def test_timeout_tracker_forgets_records_that_are_no_longer_needed() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     times.now_s("a", newest_s)

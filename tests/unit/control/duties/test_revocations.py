@@ -37,7 +37,7 @@ async def keep_nothing(rotating: RotationLab) -> None:
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
 
 
-async def test_old_value_is_retained_until_the_rotation_hook_has_revoked_it(rotating: RotationLab):
+async def test_old_password_stays_in_the_store_until_revoked(rotating: RotationLab):
     await rotate_with_overlap(rotating)
     assert rotating.findings() == []
     rotating.control.clock.advance(HOUR_S)
@@ -48,7 +48,9 @@ async def test_old_value_is_retained_until_the_rotation_hook_has_revoked_it(rota
 
 
 @pytest.mark.threat("T-110")
-async def test_pinned_secret_version_is_revoked_when_the_pin_is_removed(rotating: RotationLab):
+async def test_old_password_is_revoked_once_no_service_is_pinned_to_that_version(
+    rotating: RotationLab,
+):
     await pin(rotating)
     await rotate(rotating)
     await rotate(rotating, overlap_s=0.0)
@@ -58,7 +60,7 @@ async def test_pinned_secret_version_is_revoked_when_the_pin_is_removed(rotating
     assert_only_primary_is_valid(rotating)
 
 
-async def test_rotation_error_about_a_pinned_version_is_cleared_once_that_version_is_revoked(
+async def test_rotation_error_clears_once_no_service_is_pinned_to_the_old_secret_version(
     rotating: RotationLab,
 ):
     await pin(rotating)
@@ -68,7 +70,7 @@ async def test_rotation_error_about_a_pinned_version_is_cleared_once_that_versio
     assert rotating.rotation.error == ""
 
 
-async def test_old_password_is_still_revoked_if_its_overlap_period_is_cancelled(
+async def test_old_password_is_still_revoked_if_the_operator_gives_up_on_a_delivered_rotation(
     rotating: RotationLab,
 ):
     await rotate_with_overlap(rotating)
@@ -96,7 +98,7 @@ async def test_failing_revocation_hook_is_retried_until_it_succeeds(rotating: Ro
 
 
 @pytest.mark.parametrize("fails", [PREPARE, HookAction.CONFIRM])
-async def test_failed_rollback_hook_leaves_a_pending_revocation(
+async def test_password_from_a_failed_rotation_is_revoked_later_if_the_rollback_hook_fails(
     rotating: RotationLab, fails: HookAction
 ) -> None:
     rotating.party.lost.add(fails)
@@ -113,7 +115,7 @@ async def test_failed_rollback_hook_leaves_a_pending_revocation(
 
 
 @pytest.mark.parametrize("by", ["value", "rollback"])
-async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
+async def test_manually_replaced_password_is_revoked_by_the_next_rotation(
     rotating: RotationLab, by: str
 ) -> None:
     """Setting a secret's value by hand bypasses its rotation hook, so the external system may not
@@ -133,7 +135,7 @@ async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     assert_only_primary_is_valid(rotating)
 
 
-async def test_old_password_is_not_revoked_if_a_newer_secret_version_reuses_it(
+async def test_old_password_is_not_revoked_while_it_is_in_use_again(
     rotating: RotationLab,
 ):
     control = rotating.control
@@ -157,7 +159,7 @@ async def test_rolling_back_to_a_revoked_secret_version_gives_a_warning(rotating
     assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
 
 
-async def test_removed_rotation_hook_is_still_called_for_its_pending_revocations(
+async def test_old_password_is_still_revoked_after_the_rotation_hook_is_removed(
     rotating: RotationLab,
 ):
     await pin(rotating)
@@ -171,7 +173,7 @@ async def test_removed_rotation_hook_is_still_called_for_its_pending_revocations
     assert_only_primary_is_valid(rotating)
 
 
-async def test_removed_rotation_hook_never_receives_a_value_that_is_set_manually_later(
+async def test_removed_rotation_hook_does_not_receive_new_passwords(
     rotating: RotationLab,
 ):
     control = rotating.control
@@ -185,7 +187,7 @@ async def test_removed_rotation_hook_never_receives_a_value_that_is_set_manually
     assert b"chosen" not in rotating.party.seen
 
 
-async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: RotationLab):
+async def test_only_an_admin_can_give_up_on_revoking_an_old_password(rotating: RotationLab):
     control, scheduled = rotating.control, rotating.scheduled
     await control.write(msgspec.structs.replace(rotating.secret, labels={"team": "red"}))
     rotating.party.refuses.add(RETIRE)
@@ -215,7 +217,7 @@ async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: R
 
 
 @pytest.mark.parametrize("is_rotated", [False, True])
-async def test_unrevoked_old_password_blocks_secret_removal_only_if_a_rotation_hook_has_run(
+async def test_secret_rotated_by_a_hook_cannot_be_removed_while_an_old_password_is_unrevoked(
     rotating: RotationLab, is_rotated: bool
 ) -> None:
     control = rotating.control
@@ -236,7 +238,9 @@ async def test_unrevoked_old_password_blocks_secret_removal_only_if_a_rotation_h
         assert len(control.view.secret_values) == 0
 
 
-async def test_too_many_failing_revocations_block_all_but_urgent_rotations(rotating: RotationLab):
+async def test_routine_rotation_is_refused_if_too_many_old_passwords_could_not_be_revoked(
+    rotating: RotationLab,
+):
     rotating.party.refuses.add(RETIRE)
     await rotate(rotating)
     await rotating.scheduled.give_up(rotating.control.context(), "db")
@@ -247,7 +251,9 @@ async def test_too_many_failing_revocations_block_all_but_urgent_rotations(rotat
     await rotating.start(overlap_s=0.0)
 
 
-async def test_other_teams_learn_nothing_of_a_revocation(rotating: RotationLab) -> None:
+async def test_warning_about_an_unrevoked_password_is_hidden_from_other_teams(
+    rotating: RotationLab,
+):
     await pin(rotating)
     await rotate(rotating)
     assert rotating.findings(DEPLOYER) == []
@@ -271,7 +277,7 @@ async def test_credential_that_the_external_system_rejects_is_never_delivered(
         ("program", HookResult(), False, "a custom hook reports only its success"),
     ],
 )
-async def test_rotation_status_says_whether_the_rotation_hook_tested_logging_in_with_the_password(
+async def test_rotation_status_says_whether_a_test_login_was_made(
     rotating: RotationLab, kind: str, result: HookResult, checked: bool, reason: str
 ) -> None:
     rotating.party.kind, rotating.party.result = kind, result
@@ -281,7 +287,7 @@ async def test_rotation_status_says_whether_the_rotation_hook_tested_logging_in_
     assert [(row["checked"], row["reason"]) for row in shown["revoked"]] == [(checked, reason)]
 
 
-async def test_extra_passwords_of_an_account_are_reported_until_the_rotation_hook_finds_none(
+async def test_status_warns_while_an_account_has_passwords_that_strongroom_does_not_manage(
     rotating: RotationLab,
 ):
     rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)
@@ -293,7 +299,7 @@ async def test_extra_passwords_of_an_account_are_reported_until_the_rotation_hoo
     assert_only_primary_is_valid(rotating)
 
 
-async def test_report_of_extra_passwords_warns_that_their_numbering_is_stale_after_a_rotation(
+async def test_list_of_passwords_not_managed_by_strongroom_is_marked_outdated_after_a_rotation(
     rotating: RotationLab,
 ) -> None:
     """A rotation hook reports an account's unexpected passwords by position, such as "number 1 of

@@ -150,7 +150,7 @@ async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
     assert fleet.find_canary() == fleet.nodes[2]
 
 
-async def test_failed_rollout_also_undoes_an_unfinished_rollout_that_it_superseded(
+async def test_failed_rollout_returns_all_nodes_to_the_last_fully_deployed_secret_version(
     fleet: Fleet,
 ):
     """The rollout of a secret's version 3 starts while version 2 has reached only one node. That
@@ -205,7 +205,7 @@ async def test_failed_rollout_pauses_if_the_old_version_is_destroyed(fleet: Flee
     assert "no space; it cannot be rolled back" in record.reason
 
 
-async def test_failure_during_rollback_fails_the_rollout_and_is_reported(fleet: Fleet) -> None:
+async def test_rollout_is_marked_failed_if_its_rollback_also_fails(fleet: Fleet) -> None:
     await fleet.set_up(health=HealthDraft(process=True))
     rollout = await fleet.rotate()
     canary = fleet.find_canary()

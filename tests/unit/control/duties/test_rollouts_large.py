@@ -128,7 +128,7 @@ async def test_cost_of_updating_one_group_of_nodes_does_not_grow_with_cluster_si
     assert large.work <= 1.05 * small.work
 
 
-async def test_rollout_batches_progress_reports_into_one_write_unless_a_node_is_late(large):
+async def test_rollout_saves_progress_reports_from_nodes_in_batches(large):
     steps, (*early, late) = large.record.steps, large.list_released_nodes()
     for node_id in early:
         await large.report_files([node_id])
@@ -163,7 +163,7 @@ async def test_new_leader_resumes_a_rollout_from_its_stored_steps(large, stores)
 
 @pytest.mark.threat("T-177")
 @pytest.mark.control("T-177", without="cluster/store/rollout_journal.py::next_step_id")
-async def test_write_based_on_outdated_rollout_progress_is_refused(large, monkeypatch):
+async def test_outdated_copy_of_a_rollout_cannot_overwrite_the_stored_progress(large, monkeypatch):
     """Otherwise a manager that pauses a rollout using a stale copy of its record would overwrite
     newer progress, and the cluster would forget which nodes were already updated.
     """
@@ -202,7 +202,7 @@ async def test_large_rollout_can_be_paused_resumed_and_rolled_back(large):
     assert large.record.state is RolloutState.ROLLED_BACK
 
 
-async def test_inspecting_a_rollout_returns_only_tasks_changed_since_the_given_step(
+async def test_polling_a_rollout_can_return_only_the_changes_since_the_last_poll(
     large, monkeypatch
 ):
     seen = large.status.inspect(ADMIN, large.id)
@@ -227,7 +227,7 @@ async def test_inspecting_a_rollout_returns_only_tasks_changed_since_the_given_s
     assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
 
 
-async def test_rollout_steps_get_their_own_records_only_after_a_store_format_upgrade(
+async def test_rollout_progress_is_stored_incrementally_only_after_upgrading_to_store_format_3(
     tmp_path, seed
 ):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:

@@ -43,7 +43,7 @@ async def test_rotation_calls_prepare_confirm_and_retire_hooks_in_order(rotating
     assert rotating.party.accepted == {rotating.value()}
 
 
-async def test_old_version_stays_primary_until_the_external_system_has_the_new_password(
+async def test_old_password_stays_current_until_the_external_system_accepts_the_new_password(
     rotating: RotationLab,
 ):
     rotating.party.refuses.add(PREPARE)
@@ -82,7 +82,7 @@ async def test_failed_confirm_hook_restores_the_previous_version(rotating: Rotat
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_failed_rotation_restores_the_old_value_even_if_no_old_versions_are_to_be_kept(
+async def test_failed_rotation_restores_the_old_password_even_with_version_history_disabled(
     rotating: RotationLab,
 ):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
@@ -93,7 +93,7 @@ async def test_failed_rotation_restores_the_old_value_even_if_no_old_versions_ar
     assert rotating.value() == b"first"
 
 
-async def test_failed_retire_hook_is_reported_and_does_not_block_next_rotation(
+async def test_failure_to_revoke_the_old_password_does_not_block_the_next_rotation(
     rotating: RotationLab,
 ) -> None:
     rotating.party.refuses.add(RETIRE)
@@ -123,7 +123,7 @@ async def test_rotation_is_confirmed_only_after_every_live_node_has_the_new_vers
     assert rotating.party.actions() == [PREPARE, CONFIRM]
 
 
-async def test_old_credential_is_retired_after_the_overlap_period(rotating: RotationLab) -> None:
+async def test_old_password_is_revoked_only_after_the_overlap_period(rotating: RotationLab) -> None:
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=600.0))
     await rotating.start()
     await rotating.carry_out()
@@ -169,7 +169,7 @@ async def test_rolled_back_rollout_calls_the_rollback_hook(rotating: RotationLab
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> None:
+async def test_rotation_waits_for_an_operator_while_its_rollout_is_paused(rotating: RotationLab):
     control = rotating.control
     await set_canary_policy(rotating, FailureAction.PAUSE)
     await rotating.start()

@@ -23,7 +23,7 @@ def list_suggested_commands(rotating: RotationLab, principal=ADMIN) -> list[str]
     return [fix["command"] for finding in found for fix in finding.get("fixes", [])[-1:]]
 
 
-async def test_status_suggests_the_give_up_option_for_a_rotation_that_is_retrying(
+async def test_status_says_how_to_cancel_a_rotation_that_keeps_failing(
     failing: RotationLab,
 ):
     assert list_suggested_commands(failing) == ["strongroom secret rotate db --give-up"]

@@ -38,7 +38,7 @@ def list_pending_revocations(rotating: RotationLab) -> list[tuple[int, str, str]
 
 
 @pytest.mark.parametrize("moves", range(7))
-async def test_reattached_rotation_hook_revokes_the_old_passwords_that_it_set(
+async def test_old_passwords_are_revoked_once_a_removed_rotation_hook_is_added_back(
     rotating: RotationLab, moves: int
 ):
     """While a secret's rotation hook is detached, nothing can revoke the passwords that it set in
@@ -57,9 +57,10 @@ async def test_reattached_rotation_hook_revokes_the_old_passwords_that_it_set(
     assert_only_primary_is_valid(rotating)
 
 
-async def test_rollback_does_not_forget_that_a_removed_hook_must_revoke_a_password(
+async def test_password_restored_by_a_rollback_must_still_be_revoked_when_replaced(
     rotating: RotationLab,
 ) -> None:
+    """The secret's rotation hook was removed, so revoking must wait until it is added back."""
     control = rotating.control
     await set_hook(rotating, "")
     await control.secrets.rotate(
@@ -71,9 +72,10 @@ async def test_rollback_does_not_forget_that_a_removed_hook_must_revoke_a_passwo
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_reusing_a_password_does_not_forget_that_a_removed_hook_must_revoke_it(
+async def test_reused_password_must_still_be_revoked_when_replaced(
     rotating: RotationLab,
 ):
+    """The secret's rotation hook was removed, so revoking must wait until it is added back."""
     await pin(rotating)
     await rotate(rotating)
     await set_hook(rotating, "")
@@ -83,7 +85,7 @@ async def test_reusing_a_password_does_not_forget_that_a_removed_hook_must_revok
     await assert_owed(rotating, 1, "needs_hook")
 
 
-async def test_revocation_abandoned_for_an_old_rotation_hook_stays_pending_for_the_new_hook(
+async def test_new_rotation_hook_must_still_revoke_a_password_if_the_old_hook_is_told_not_to(
     rotating: RotationLab,
 ):
     await set_hook(rotating, "other")
