@@ -56,19 +56,19 @@ def observe_restored(files=None, **changes):
         ({"ready_nodes": 3}, {"node-not-ready"}),
     ],
 )
-def test_premature_changes_and_wrong_reports_after_restore_are_violations(model, changes, expected):
+def test_model_detects_a_cluster_that_misbehaves_after_a_backup_is_restored(
+    model, changes, expected
+):
     assert find_kinds(model, observe_restored(**changes)) == expected
 
 
-def test_scheduled_rotation_after_restore_is_a_violation_until_all_nodes_are_readmitted(model):
+def test_model_forbids_scheduled_rotation_until_all_nodes_rejoin_a_restored_cluster(model):
     seen = observe_restored(now=4 * HOUR, db=("first-db", "scheduled"))
     assert "wrong-primary" in find_kinds(model, seen)
 
 
 @pytest.mark.parametrize("has_begun", [True, False])
-def test_new_secret_version_is_no_violation_if_its_rotation_was_observed_in_progress(
-    model, has_begun
-):
+def test_model_accepts_a_new_secret_version_if_the_rotation_was_seen_starting(model, has_begun):
     """The test polls the cluster, so it may see a scheduled rotation start in one poll, and see the
     resulting secret version only in the next.
     """
@@ -79,12 +79,13 @@ def test_new_secret_version_is_no_violation_if_its_rotation_was_observed_in_prog
     assert ("wrong-primary" not in find_kinds(model, ended)) == has_begun
 
 
-def test_list_of_versions_missing_from_a_backup_may_omit_a_node_that_cannot_connect(model):
+def test_model_does_not_expect_a_restored_cluster_to_know_what_a_disconnected_node_has(model):
+    """The cluster learns of secret versions newer than its backup from nodes that connect."""
     model.recovery.distrusting.add("n1")
     assert find_kinds(model, observe_restored(lost=frozenset({(*N2, 2)}))) == set()
 
 
-def test_restore_is_complete_once_versions_missing_from_backup_are_replaced_or_discarded(model):
+def test_model_ends_recovery_once_secrets_newer_than_the_backup_are_replaced_or_discarded(model):
     model.recovery.awaited.clear()
     model.recovery.decided |= {N1, N2}
     done = observe(logins=["first-db", "newer"])

@@ -75,7 +75,7 @@ def test_shrinking_drops_irrelevant_steps_and_arguments():
     assert format_steps(shortest) == "pin; rotate_generated; give_up"
 
 
-def test_shrinking_keeps_steps_on_a_second_secret_if_the_failure_needs_them():
+def test_shrinking_a_failing_scenario_keeps_both_secrets_if_the_failure_needs_both():
     cause = parse_steps("prune secret=cache; prune")
     steps = parse_steps("drain; prune secret=cache; evict; prune")
     assert shrink(steps, build_replay(cause, []), tries=20) == cause

@@ -30,14 +30,14 @@ def model():
 
 
 @pytest.mark.parametrize("content", ["other", None])
-def test_changing_another_teams_file_without_control_access_is_a_violation(model, content):
+def test_model_forbids_changing_a_secret_file_of_another_team_without_permission(model, content):
     after = {("n1", "web", "api-key"): content}
     assert is_violation(model, {}, after)
     model.grants["red", "blue"] = "control"
     assert not is_violation(model, {}, after)
 
 
-def test_putting_a_secret_file_on_a_node_reserved_for_another_team_is_a_violation(model):
+def test_model_forbids_delivering_a_secret_to_a_node_dedicated_to_another_team(model):
     assert not is_violation(model, {}, {GUEST: "x"})
     model.nodes["n1"].reserved_for = "blue"
     assert is_violation(model, {}, {GUEST: "x"})
@@ -50,7 +50,7 @@ def test_secret_delivered_to_a_node_from_which_it_is_banned_is_a_violation(model
     assert is_violation(model, {}, after)
 
 
-def test_removing_secret_file_of_another_team_is_allowed_only_if_secret_is_banned_from_node(model):
+def test_model_lets_a_team_remove_a_shared_secret_from_a_node_only_by_banning_it_there(model):
     assert not is_violation(model, {SHARED: "old"}, {SHARED: "new"})
     assert is_violation(model, {SHARED: "old"}, {})
     model.secrets["cache"].kept_off = "n1"

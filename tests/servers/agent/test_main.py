@@ -73,7 +73,9 @@ async def test_rotating_one_secret_leaves_the_other_secret_of_the_service_unchan
         assert read_secret(config, "b") == b"value of b version 1"
 
 
-async def test_removed_service_loses_its_files(config: AgentConfig, manager: TlsPeer) -> None:
+async def test_agent_deletes_the_secret_files_of_a_removed_service(
+    config: AgentConfig, manager: TlsPeer
+):
     enrol_agent(config, manager)
     async with run_agent(config):
         await poll_until(lambda: bool(manager.acks))
@@ -132,7 +134,7 @@ async def test_agent_wipes_secret_files_before_it_acknowledges_the_eviction_of_i
         assert f"delete {config.data_dir}, run `strongroom-agent join`" in advice
 
 
-async def test_agent_switches_to_a_new_manager_session_after_renewing_its_certificate(
+async def test_agent_reconnects_to_the_manager_after_renewing_the_node_certificate(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     clock = ManualClock(Clock().now())
@@ -190,7 +192,7 @@ async def test_agent_refuses_to_connect_to_a_node_posing_as_a_manager(config: Ag
             assert read_secret(config, "a") is None
 
 
-async def test_expired_lease_wipes_file_and_new_lease_restores_it(config: AgentConfig) -> None:
+async def test_expired_secret_is_wiped_until_a_manager_renews_the_lease(config: AgentConfig):
     assigned = build_service_assignment("red", ("a", 1), uid=61001, wipe=True)
     clock = ManualClock(Clock().now())
     async with serve_peer(TlsPeer(assigned)) as manager:

@@ -138,7 +138,7 @@ async def test_node_with_slow_clock_logs_the_validity_dates_of_the_manager_certi
     assert connections.failure.endswith("check the clocks of both machines")
 
 
-async def test_node_logs_its_certificate_dates_when_a_manager_with_a_slow_clock_refuses_it(
+async def test_node_logs_validity_dates_when_a_manager_rejects_its_certificate_as_not_yet_valid(
     managers, tmp_path
 ):
     identity = issue_identity(managers[0], 48)

@@ -150,9 +150,10 @@ async def test_node_with_expired_certificate_reports_full_disk_and_rejoins_once_
         await poll_until(lambda: read_secret(config) is not None)
 
 
-async def test_node_certificate_obtained_by_trust_command_is_installed_once_disk_has_space(
+async def test_installing_a_manually_obtained_node_certificate_waits_for_disk_space(
     config, manager, clock, data
 ):
+    """An operator obtains such a certificate with `strongroom-agent trust`."""
     trusted, handover = manager.identity(), DataDirectory(config.data_dir / "trust")
     handover.prepare()
     handover.save_highest(wire.RevisionPair(0, "", 0))

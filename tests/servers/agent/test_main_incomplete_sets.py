@@ -53,7 +53,7 @@ async def fetch_swarm_error(config: AgentConfig, secret: str) -> str:
     return response["Err"]
 
 
-async def test_exec_and_swarm_secret_requests_fail_while_secret_files_are_missing(
+async def test_agent_refuses_exec_and_docker_swarm_requests_while_secret_files_are_missing(
     run_dir, tmp_path
 ):
     config = AgentConfig(
@@ -133,7 +133,7 @@ async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
     return process
 
 
-async def test_when_ready_script_waits_until_premounted_volume_has_all_secret_files(
+async def test_container_startup_script_waits_until_the_volume_has_all_secret_files(
     run_dir, tmp_path
 ):
     root = run_dir / "given"

@@ -112,7 +112,7 @@ async def start_programs(stack: AsyncExitStack, config: AgentConfig, log: Path) 
     return volumes
 
 
-async def test_touching_changed_files_again_triggers_no_second_signal_or_command_or_restart(
+async def test_refreshing_timestamps_of_rotated_secret_files_does_not_reload_a_service_again(
     config, log
 ):
     def load_lines() -> list[str]:

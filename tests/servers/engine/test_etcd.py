@@ -102,7 +102,9 @@ async def test_without_etcd_reads_fail_and_write_outcome_is_unknown(tmp_path: Pa
     await engine.close()
 
 
-async def test_write_with_unknown_outcome_commits_when_resent(member: RunningMember) -> None:
+async def test_transaction_that_timed_out_commits_when_resent_with_the_same_request_id(
+    member: RunningMember,
+):
     impatient = await EtcdEngine.connect(
         member.member.settings.socket_path, Clock(), Entropy(), give_up_s=0.5
     )
@@ -121,7 +123,7 @@ async def test_write_with_unknown_outcome_commits_when_resent(member: RunningMem
     await impatient.close()
 
 
-async def test_revoked_etcd_lease_for_request_ids_is_replaced_at_the_next_write(
+async def test_transaction_commits_even_if_the_etcd_lease_for_request_ids_was_revoked(
     engine: EtcdEngine,
 ):
     await commit(engine, Put(b"k", b"1"))
@@ -131,9 +133,7 @@ async def test_revoked_etcd_lease_for_request_ids_is_replaced_at_the_next_write(
     assert await engine._calls.lease.current() != lease
 
 
-async def test_etcd_lease_for_request_ids_is_replaced_more_often_when_there_are_many_requests(
-    engine, clock
-):
+async def test_etcd_lease_that_expires_request_ids_is_replaced_sooner_under_load(engine, clock):
     lease = RollingLease(engine._calls._terms, clock)
     first = await lease.current()
     clock.advance(IDLE_ROLL_S - 1)
@@ -144,7 +144,9 @@ async def test_etcd_lease_for_request_ids_is_replaced_more_often_when_there_are_
     assert first != second != await lease.current()
 
 
-async def test_leadership_is_lost_when_etcd_member_freezes(member: RunningMember) -> None:
+async def test_manager_loses_leadership_when_its_etcd_member_stops_responding(
+    member: RunningMember,
+):
     held = await member.engine.campaign("placement", "m1", 2)
     member.freeze()
     async with asyncio.timeout(60):
@@ -152,7 +154,7 @@ async def test_leadership_is_lost_when_etcd_member_freezes(member: RunningMember
     member.thaw()
 
 
-async def test_candidate_wins_election_even_if_its_etcd_write_takes_longer_than_its_lease(
+async def test_leader_election_succeeds_even_if_etcd_takes_longer_to_respond_than_the_lease_ttl(
     member: RunningMember,
 ) -> None:
     class SlowChannel(EtcdChannel):
@@ -216,7 +218,7 @@ async def test_failed_compare_and_set_never_returns_a_value_written_after_the_co
     assert (await read_existing(engine, b"k")).value == b"two"
 
 
-def test_failure_branch_of_etcd_transaction_has_one_read_however_many_keys_are_compared() -> None:
+def test_failed_etcd_transaction_needs_only_one_read_however_many_keys_it_compares() -> None:
     """An etcd transaction lists operations to run if its comparisons fail. Every etcd member stores
     and parses that list even when they succeed, so one read per key would slow down all writes.
     """

@@ -79,7 +79,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
         assert (await read_existing(survivors[1].engine, key)).mod_revision == revision
 
 
-async def test_no_increment_is_lost_or_repeated_when_leader_is_killed(
+async def test_counter_increments_apply_exactly_once_when_the_etcd_leader_is_killed(
     members: list[RunningMember],
 ) -> None:
     leader = await find_leader(members)
@@ -111,7 +111,9 @@ async def test_killed_etcd_member_catches_up_on_missed_writes_after_restart(
     assert [batch.revision for batch in found] == [done.revision for done in made]
 
 
-async def test_watch_resumes_after_frozen_member_thaws(members: list[RunningMember]) -> None:
+async def test_watch_catches_up_after_an_unresponsive_etcd_member_recovers(
+    members: list[RunningMember],
+):
     frozen, other = members[0], members[1]
     stream = frozen.engine.watch(b"k", await frozen.engine.barrier() + 1)
     made = [await commit(other.engine, Put(b"k", b"0"))]
@@ -153,7 +155,7 @@ async def test_without_quorum_only_local_reads_succeed(members: list[RunningMemb
     assert (found is not None) == isinstance(result, Committed)
 
 
-async def test_leadership_passes_to_next_candidate_when_etcd_member_of_the_leader_is_killed(
+async def test_standby_manager_takes_over_when_the_leading_manager_loses_its_etcd_member(
     members: list[RunningMember],
 ) -> None:
     held = await members[0].engine.campaign("placement", "m1", 5)
@@ -213,7 +215,7 @@ async def test_member_list_shows_the_new_address_of_a_moved_etcd_member(
         await membership.move(new, taken)
 
 
-async def test_member_with_wrong_certificate_name_is_rejected(
+async def test_etcd_rejects_a_new_member_whose_certificate_was_not_issued_to_a_manager(
     tmp_path: Path, program: Path
 ) -> None:
     ca = PeerCa()

@@ -63,7 +63,9 @@ def test_cluster_version_is_read_from_last_intact_transaction_in_etcd_database_f
     ],
     ids=["empty", "zeros", "truncated", "loop", "beyond the end"],
 )
-def test_damaged_database_yields_no_version_and_no_error(tmp_path: Path, content: bytes) -> None:
+def test_cluster_version_is_treated_as_unknown_if_the_etcd_database_file_is_damaged(
+    tmp_path: Path, content: bytes
+):
     (tmp_path / DATABASE).parent.mkdir(parents=True)
     (tmp_path / DATABASE).write_bytes(content)
     assert load_stored_cluster(tmp_path) == StoredCluster()
@@ -94,7 +96,9 @@ async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: 
         assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
-async def test_old_etcd_is_refused_when_peers_report_newer_version(tmp_path: Path) -> None:
+async def test_etcd_member_does_not_start_with_a_version_older_than_the_rest_of_the_cluster(
+    tmp_path: Path,
+):
     """A member that is new, or was down during an upgrade, cannot learn the cluster's etcd version
     from its own data. So it asks the other members.
     """

@@ -126,7 +126,7 @@ def test_etcd_command_line_has_security_options(
 
 
 @pytest.mark.parametrize("program", build_etcd_params())
-async def test_members_may_connect_from_another_address_than_the_advertised_one(
+async def test_etcd_member_may_connect_from_an_address_that_is_not_in_its_certificate(
     tmp_path: Path, program: Path
 ) -> None:
     """The etcd members advertise 127.0.0.2, the only address in their certificates. But Linux gives

@@ -103,7 +103,7 @@ async def test_listing_that_starts_beyond_the_last_key_of_a_prefix_is_empty(
     assert (await engine.list_page(PREFIX, after=b"q")).entries == ()
 
 
-async def test_number_of_keys_requested_from_etcd_grows_at_most_tenfold_per_request(
+async def test_page_size_for_listing_etcd_keys_grows_at_most_tenfold_per_request(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When listing keys, the manager sizes each request by the values that it has seen so far.

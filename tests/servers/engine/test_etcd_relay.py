@@ -84,7 +84,7 @@ async def fetch_names(settings, address, *, has_certificate=True):
     return await asyncio.to_thread(fetch)
 
 
-async def test_relay_forwards_to_a_moved_etcd_member_even_if_another_member_has_its_old_address(
+async def test_relay_reaches_a_moved_etcd_member_even_if_its_old_address_was_reused(
     start,
 ):
     old, new = find_free_address(), find_free_address()

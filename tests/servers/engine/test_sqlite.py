@@ -147,7 +147,9 @@ async def test_a_damaged_store_is_reported_as_damaged(
         await SqliteEngine.open(path, clock)
 
 
-async def test_reading_tombstone_record_from_a_non_sqlite_file_raises_integrity_error(path: Path):
+async def test_checking_whether_a_corrupt_store_was_migrated_to_etcd_raises_an_integrity_error(
+    path: Path,
+):
     """A tombstone record says that a SQLite store was migrated to etcd. A manager looks for it
     before opening the store, so this read is the first to meet a damaged file.
     """
@@ -181,7 +183,7 @@ async def test_store_is_writable_again_after_another_program_unlocks_it(
     assert isinstance(await engine.transact(refused, [], [Put(b"k", b"v")]), Committed)
 
 
-async def test_a_store_of_another_format_is_refused(path: Path, clock: ManualClock) -> None:
+async def test_store_with_an_unsupported_format_version_is_refused(path: Path, clock: ManualClock):
     async with open_engine(path, clock):
         pass
     with contextlib.closing(sqlite3.connect(path)) as db, db:
@@ -315,7 +317,7 @@ async def test_opening_on_full_disk_raises_storage_full(tmp_path, clock):
 
 
 @pytest.mark.needs_root
-async def test_leadership_can_be_acquired_again_after_a_full_disk_made_resigning_fail(
+async def test_leader_election_works_again_once_a_full_disk_has_free_space(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     with mount_small_disk(tmp_path / "disk") as disk:

@@ -55,7 +55,9 @@ dumps.forbid_dumps = lambda *_, **__: None
         "lab/compose/bootstrap.py --help",
     ],
 )
-def test_command_cannot_dump_core_to_crash_handler(tmp_path, command, limits):
+def test_strongroom_commands_never_send_a_core_dump_to_the_system_crash_handler(
+    tmp_path, command, limits
+):
     script, *words = command.split()
 
     def probe(source):
@@ -75,7 +77,7 @@ def test_command_cannot_dump_core_to_crash_handler(tmp_path, command, limits):
         (WITHOUT_ROOT, "4096:8192", "0 1", "0 1"),
     ],
 )
-def test_dev_and_exec_commands_give_programs_same_core_dump_limits_as_earlier_releases(
+def test_user_programs_keep_the_core_dump_limits_they_had_in_earlier_strongroom_releases(
     user, prefix, limits, of_shell, of_program
 ):
     show = "prlimit --core --raw --noheadings --output SOFT,HARD"

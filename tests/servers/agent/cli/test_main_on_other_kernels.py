@@ -55,7 +55,7 @@ except MountRefused as error:
 IN_USER_NAMESPACE = ("unshare", "--user", "--map-root-user", "--mount")
 
 
-async def test_agent_refuses_kernel_without_mount_setattr_and_suggests_premounted_volumes(
+async def test_agent_explains_at_startup_that_the_kernel_is_too_old_for_mounting_secrets(
     tmp_path: Path, entropy: SeededEntropy
 ) -> None:
     """Linux before 5.12 lacks `mount_setattr`, so the agent could create a tmpfs but not give it to
@@ -137,7 +137,8 @@ print(mount.proof.strength, ServiceMount.adopt(root, "red", allow_swap=True).pro
 """
 
 
-def test_swappable_mount_is_reported_as_weakly_protected_even_after_agent_restart(tmp_path: Path):
+def test_secret_files_that_can_be_swapped_to_disk_are_reported_as_weakly_protected(tmp_path: Path):
+    """The report of weak protection must also survive a restart of the agent."""
     words = [*without_noswap(tmp_path, has_swap=True), sys.executable, "-c", SWAP_ALLOWED]
     done = subprocess.run([*words, tmp_path], capture_output=True, text=True, check=False)
     assert done.stdout.endswith("weak weak\n"), done.stderr

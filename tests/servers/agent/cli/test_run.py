@@ -162,7 +162,7 @@ async def test_agent_runs_until_sigterm_and_leaves_secrets_mounted_when_it_exits
     assert "value of a" not in done.stderr
 
 
-async def test_on_change_command_works_despite_resource_limits_that_agent_sets_on_itself(
+async def test_reload_command_works_under_the_resource_limits_of_the_agent_process(
     manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
     await join(manager, tmp_path / "data", token)

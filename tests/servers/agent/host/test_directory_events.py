@@ -78,7 +78,7 @@ def publish(node, value):
     node.mounts["red"].publish([File("db", SecretBytes(value))])
 
 
-async def test_idle_exec_restarts_program_on_change_even_if_agent_is_down(node):
+async def test_exec_restarts_its_program_when_a_secret_changes_even_if_the_agent_is_down(node):
     async with run_traced_exec(node, *BOTH) as process:
         await node.stop()
         for value in (b"two", b"three"):
@@ -131,7 +131,9 @@ def unmount(mount):
 
 
 @pytest.mark.parametrize("take_files", [end_lease, mark_incomplete_in_place, unmount])
-async def test_idle_exec_with_secrets_as_env_exits_when_files_are_removed(node, take_files):
+async def test_exec_with_secrets_in_environment_variables_exits_when_the_secret_files_are_removed(
+    node, take_files
+):
     async with run_traced_exec(node, "--secrets-as-env") as process:
         assert await becomes_idle(process)
         take_files(node.mounts["red"])

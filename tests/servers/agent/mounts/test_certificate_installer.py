@@ -223,7 +223,7 @@ async def test_certificate_error_is_cleared_when_service_no_longer_requests_a_ce
         await wait_for_status(config, lambda reported: b"no certificate" not in reported)
 
 
-async def test_repeated_certificate_request_timeouts_are_reported_until_all_secrets_are_wiped(
+async def test_agent_reports_an_error_when_certificate_requests_keep_timing_out(
     config: AgentConfig,
 ):
     """A certificate request that no manager responds to counts as a failure, like a refused one.
@@ -289,7 +289,7 @@ async def test_changing_service_uid_keeps_the_certificate_and_changes_its_file_o
     assert manager.request_count == 1
 
 
-async def test_lease_expiry_wipes_leased_secret_but_keeps_certificate(
+async def test_service_keeps_its_tls_key_when_an_expired_secret_is_wiped(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     leased = build_service_assignment("red", ("a", 1), uid=61001, wipe=True)

@@ -65,7 +65,7 @@ async def run(words, fifo, script):
 
 
 @pytest.mark.parametrize(("mode", "of_group"), [(0o660, b"rw"), (0o620, b"w")])
-async def test_two_services_can_open_stdin_fifo_while_access_of_other_users_stays_unchanged(
+async def test_two_services_can_share_a_stdin_fifo_without_exposing_it_to_anyone_else(
     node, tmp_path, mode, of_group
 ):
     script = f"trap '{RIGHTS}; exit' TERM; {RIGHTS}; while sleep .05; do :; done"

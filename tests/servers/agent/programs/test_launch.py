@@ -123,7 +123,7 @@ async def test_rotation_reaches_a_running_service(node: Node) -> None:
     assert (await wait_for_exit(process)).stdout == "rotated\n"
 
 
-async def test_revoking_a_secrets_mount_empties_even_files_that_a_program_has_open(node: Node):
+async def test_wiping_the_secrets_of_a_service_empties_even_files_that_are_still_open(node: Node):
     """The agent cannot unmount inside the program's namespace, so it erases the files instead."""
     script = (
         "import os, sys\n"
@@ -140,7 +140,7 @@ async def test_revoking_a_secrets_mount_empties_even_files_that_a_program_has_op
     assert done.stdout == "[] b''\n"
 
 
-async def test_program_is_stopped_when_the_secrets_mount_of_its_service_is_replaced(node: Node):
+async def test_exec_stops_its_program_when_the_secrets_tmpfs_is_recreated(node: Node):
     """Draining and reactivating a node gives a service a new tmpfs. A running program sees only the
     old, emptied tmpfs, so it would never get its secrets back unless it is started again.
     """
@@ -251,7 +251,7 @@ async def test_exec_error_says_which_directory_on_the_path_to_the_program_is_ina
         assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
 
 
-async def test_error_for_inaccessible_program_directory_suggests_running_as_its_non_root_owner(
+async def test_exec_suggests_a_fix_if_the_service_user_cannot_enter_the_program_directory(
     node: Node,
 ):
     """If the directory belongs to root, the error suggests moving the program instead, because no
@@ -393,7 +393,7 @@ async def test_exec_passes_systemd_activation_sockets_to_program(node: Node, tmp
     assert "descriptor 3 of LISTEN_FDS is no socket" in refused.stderr
 
 
-async def test_only_programs_started_with_exec_get_the_home_and_groups_of_the_service_account(
+async def test_exec_gives_its_program_the_home_and_groups_of_the_service_account(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`exec` sets the account's home and groups, as systemd's `User=` does.
@@ -423,7 +423,7 @@ async def test_exec_prints_a_warning_while_it_waits_for_a_service_that_is_not_on
 
 
 @pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
-async def test_exec_delays_warning_that_service_is_not_on_node_if_agent_has_just_connected(
+async def test_exec_gives_a_newly_connected_agent_time_before_warning_of_a_missing_service(
     tmp_path, monkeypatch, capfd, polls, is_blamed
 ):
     monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
@@ -444,7 +444,9 @@ async def test_exec_delays_warning_that_service_is_not_on_node_if_agent_has_just
     assert printed.count("is not placed") == is_blamed
 
 
-async def test_exec_times_out_with_exit_4_for_unknown_or_unmounted_service(node: Node) -> None:
+async def test_exec_times_out_with_exit_code_4_if_the_secrets_of_the_service_never_arrive(
+    node: Node,
+):
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "1s"]
     done = await wait_for_exit(
         await start_agent_command(*arguments, "--service", "gone", "--", "true")
@@ -493,7 +495,9 @@ async def test_exec_retries_when_agent_is_busy(node: Node) -> None:
 
 
 @pytest.mark.threat("T-57")
-async def test_program_does_not_start_if_its_service_is_replaced_while_exec_is_starting(node: Node):
+async def test_exec_aborts_its_startup_if_a_different_service_takes_over_the_service_name(
+    node: Node,
+):
     """`exec` first asks the agent for a service's directories, and then opens them. If another
     service took over the name in between, the program would get that other service's secrets.
     """

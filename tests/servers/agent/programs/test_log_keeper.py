@@ -137,7 +137,7 @@ async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -
 
 
 @pytest.mark.threat("T-54")
-async def test_secret_value_delivered_and_replaced_between_two_log_lines_is_still_redacted(
+async def test_secret_value_that_was_current_only_briefly_is_still_redacted(
     node: Node,
 ):
     process = await start_script(node, WAITS + "echo $x; echo done; read y")
@@ -254,7 +254,7 @@ async def test_no_logging_process_is_started_for_a_service_with_logs_disabled(no
     await wait_for_exit(process)
 
 
-async def test_commands_started_by_agent_are_not_logged(node: Node) -> None:
+async def test_output_of_health_and_reload_commands_is_not_kept_in_the_service_log(node: Node):
     command = ["exec", "--ends-with", str(os.getpid()), "--run-dir", str(node.run_directory)]
     command += ["--service", "red", "--", "sh", "-c", WAITS]
     process = await start_agent_command(*command)
@@ -274,7 +274,9 @@ async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
-async def test_output_written_by_signal_handler_passes_through(node: Node, number: signal.Signals):
+async def test_exec_forwards_output_that_its_program_prints_while_handling_a_signal(
+    node: Node, number: signal.Signals
+):
     """A program's output passes through a separate logging process. That process must outlive the
     signal that stops the program, or the program's last messages would be lost.
     """
@@ -372,7 +374,7 @@ def test_pem_body_lines_are_redacted_but_header_is_not() -> None:
     assert redact_values(b"-----BEGIN KEY-----", PEM) == b"-----BEGIN KEY-----"
 
 
-def test_only_a_limited_number_of_distinct_lines_of_a_multiline_secret_are_redacted() -> None:
+def test_line_by_line_redaction_covers_only_the_first_lines_of_a_very_long_secret() -> None:
     again = b"the same again\n" * 500
     lines = [f"line number {number:03}".encode() for number in range(MAX_VALUE_LINES)]
     value = again + b"\n".join(lines)
@@ -381,7 +383,7 @@ def test_only_a_limited_number_of_distinct_lines_of_a_multiline_secret_are_redac
     assert len(patterns_of([value])) == 1 + MAX_VALUE_LINES
 
 
-def test_text_shorter_than_every_secret_is_not_redacted() -> None:
+def test_text_that_matches_only_the_beginning_of_a_secret_is_not_redacted() -> None:
     assert redact_values(b"hunter2", b"hunter22", b"hunter222") == b"hunter2"
 
 
@@ -456,7 +458,7 @@ def test_redactor_learns_the_new_values_after_each_update_of_the_secret_files(tm
 
 
 @pytest.mark.threat("T-54")
-def test_redactor_remembers_the_original_and_the_most_recent_values_of_a_secret_file(
+def test_redactor_remembers_only_the_first_value_and_the_last_five_values_of_a_secret(
     tmp_path: Path,
 ):
     redactor = Redactor(tmp_path)
@@ -481,7 +483,9 @@ def test_secret_removed_from_service_is_still_redacted_and_logging_continues(tmp
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_if_redactor_missed_an_update_and_the_secret_files_are_gone(tmp_path: Path):
+def test_log_is_withheld_if_a_secret_value_was_deleted_before_the_redactor_could_read_it(
+    tmp_path: Path,
+):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()
@@ -492,7 +496,7 @@ def test_log_is_withheld_if_redactor_missed_an_update_and_the_secret_files_are_g
 
 
 @pytest.mark.threat("T-211")
-def test_redactor_withholds_log_instead_of_blocking_on_a_file_locked_by_kernel_lease(
+def test_log_is_withheld_while_the_redactor_cannot_read_a_locked_secret_file(
     tmp_path: Path,
 ):
     """All logs are redacted in shared threads, so one blocked read would affect every service."""
@@ -505,7 +509,7 @@ def test_redactor_withholds_log_instead_of_blocking_on_a_file_locked_by_kernel_l
     assert redacted(b"value 1", redactor.patterns()) == REDACTED
 
 
-def test_redactor_rereads_a_directory_of_secret_files_recreated_under_the_same_name(tmp_path: Path):
+def test_redactor_learns_the_new_values_when_the_secrets_directory_is_recreated(tmp_path: Path):
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()
@@ -522,7 +526,7 @@ def test_redaction_patterns_are_cached_while_files_are_unchanged(tmp_path: Path)
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_until_wiped_secret_files_are_delivered_again(tmp_path: Path) -> None:
+def test_log_is_withheld_while_any_secret_file_needed_for_redaction_is_missing(tmp_path: Path):
     """Redaction reads the secret files to learn which values to hide. While a file is missing, the
     program could print that secret, and it would be stored in the log unredacted.
     """

@@ -73,7 +73,7 @@ def test_exec_relays_only_sd_notify_messages_about_program_state_to_systemd(node
         (("--env", "NOTIFY_SOCKET"), b"STOPPING=1\nSTATUS=a\nERRNO=5"),
     ],
 )
-def test_exec_flags_decide_which_sd_notify_fields_of_an_exiting_program_reach_systemd(
+def test_exec_filters_shutdown_notifications_to_systemd_according_to_its_flags(
     node, tmp_path, flags, heard
 ):
     with new_user(tmp_path) as user, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:

@@ -61,7 +61,7 @@ def test_exec_exits_with_125_if_it_cannot_forward_all_output_of_the_program(
 
 
 @pytest.mark.needs_root
-def test_exec_exits_with_125_if_output_was_lost_in_an_earlier_run_of_a_restarted_program(
+def test_exec_still_reports_a_failure_to_forward_output_after_restarting_its_program(
     tmp_path: Path,
 ):
     """Exit code 125 tells the caller that `exec` could not write some of the program's output. Here

@@ -50,7 +50,7 @@ def run_fake_program(mount, first_run, *later_codes, record=None, is_job=False):
     return restart.run_restarting(launch, run, record, is_unisolated=True), found
 
 
-def test_failed_program_is_not_restarted_if_files_are_unchanged(tmp_path):
+def test_exec_does_not_restart_a_failed_program_if_no_secret_has_changed(tmp_path):
     assert run_fake_program(tmp_path, lambda _: publish(tmp_path, b"one") or 3) == (3, [b"one"])
 
 
@@ -58,7 +58,9 @@ def test_failed_program_is_not_restarted_if_files_are_unchanged(tmp_path):
     ("code", "received", "state"),
     [(3, signal.SIGHUP, "crashed"), (0, signal.SIGHUP, "running"), (3, signal.SIGTERM, "running")],
 )
-def test_crash_is_recorded_only_for_nonzero_exit_without_sigterm(tmp_path, code, received, state):
+def test_exec_records_a_crash_only_if_its_program_fails_without_having_received_sigterm(
+    tmp_path, code, received, state
+):
     record = StartRecord(tmp_path, {}, "program")
     run_fake_program(
         tmp_path / "web", lambda watch: watch.note_signal(received) or code, record=record
@@ -66,7 +68,9 @@ def test_crash_is_recorded_only_for_nonzero_exit_without_sigterm(tmp_path, code,
     assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
-def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypatch):
+def test_exec_retries_a_program_that_fails_after_being_restarted_for_a_new_secret(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(restart, "RETRY_S", 0.0)
     result = run_fake_program(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 3)
     assert result == (0, [b"one", b"two", b"two"])
@@ -159,7 +163,7 @@ def test_program_that_ignores_sigterm_is_killed_and_restarted(tmp_path):
 
 
 @pytest.mark.threat("T-189")
-def test_program_stopped_by_lease_expiry_restarts_when_files_return(tmp_path):
+def test_exec_restarts_its_program_when_expired_secrets_are_delivered_again(tmp_path):
     returning = threading.Timer(0.1, publish, (tmp_path, b"one"))
 
     def lapse(watch):
@@ -175,7 +179,7 @@ def test_program_stopped_by_lease_expiry_restarts_when_files_return(tmp_path):
 
 
 @pytest.mark.control("T-189", without="agent/programs/restart.py::_ChangeWatch._is_mounted")
-def test_program_is_not_restarted_if_its_secrets_mount_now_belongs_to_another_service(
+def test_exec_never_restarts_its_program_with_the_secrets_of_a_different_service(
     tmp_path, monkeypatch
 ):
     def run_while_replaced(mount):

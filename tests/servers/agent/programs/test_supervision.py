@@ -27,14 +27,15 @@ def user(tmp_path):
         yield made
 
 
-def test_program_gets_each_signal_once_and_ctrl_c_ends_a_shell_loop_around_exec(node, user):
+def test_program_run_with_exec_in_a_terminal_gets_each_signal_exactly_once(node, user):
+    """Ctrl-C must also end a shell loop around `exec`, as it does for any other command."""
     node.logged.add("red")  # the keeper gets the terminal's signals too
     job = Job(user, node.build_exec_prefix("red"), "for round in 1 2; do {}; done")
     job.check_signals()
     job.check_interrupt()
 
 
-def test_suspended_exec_in_pipeline_resumes_after_long_pause(node, user):
+def test_exec_in_a_shell_pipeline_can_be_resumed_after_ctrl_z(node, user):
     job = Job(user, node.build_exec_prefix("red"), "{} | cat")
     job.suspend()
     time.sleep(MountWatch.period_s + 0.1)
@@ -51,7 +52,7 @@ def test_shell_job_is_suspended_if_program_stops_itself_or_reads_terminal_in_bac
     job.terminal.close()
 
 
-def test_suspended_exec_resumes_when_only_its_program_receives_sigcont(node, user):
+def test_sending_sigcont_to_a_paused_program_also_resumes_the_supervising_exec_process(node, user):
     """If `exec` stayed suspended while its program ran, it could not enforce secret expiry."""
     job = Job(user, node.build_exec_prefix("red"))
     job.type_and_expect("catch\n", "catching")

@@ -110,7 +110,9 @@ async def test_program_with_secrets_in_environment_is_stopped_when_all_secret_fi
 
 
 @pytest.mark.threat("T-187")
-async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
+async def test_exec_kills_a_program_that_ignores_sigterm_when_secrets_in_the_environment_expire(
+    node,
+):
     script = "trap '' TERM; echo; sleep 50; echo $KEY"
     process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", script)
     await process.stdout.readline()

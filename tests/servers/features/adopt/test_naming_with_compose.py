@@ -121,13 +121,13 @@ def adopt_with_healthcheck(tmp_path, test, **corrections):
     return shop, "healthcheck" in shop.plan.adoption.moves[0].secrets_by_key()
 
 
-def test_celery_app_name_equal_to_password_is_not_replaced(tmp_path):
+def test_celery_app_name_that_equals_a_password_is_not_treated_as_a_secret(tmp_path):
     shop, follows_rotation = adopt_with_healthcheck(tmp_path, "celery -A shop inspect ping")
     assert not follows_rotation
     assert "-A shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_adopt_suggests_flags_to_exclude_an_argument_that_it_guessed_to_be_a_password(tmp_path):
+def test_adopt_explains_how_to_overrule_its_guess_that_an_argument_is_a_password(tmp_path):
     shop, follows_rotation = adopt_with_healthcheck(tmp_path, "check -a shop")
     (note,) = list_guessed_words(shop.resolved, shop.plan.new)
     (tmp_path / "again").mkdir()
@@ -140,7 +140,7 @@ def test_adopt_suggests_flags_to_exclude_an_argument_that_it_guessed_to_be_a_pas
     assert "-a shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_argument_once_mistaken_for_a_password_is_not_reported_as_removed_from_compose_file(
+def test_argument_once_mistaken_for_a_password_causes_no_false_report_of_a_removed_secret(
     tmp_path,
 ):
     shop, _ = adopt_with_healthcheck(tmp_path, "celery -a shop")
@@ -153,7 +153,7 @@ def test_argument_once_mistaken_for_a_password_is_not_reported_as_removed_from_c
     assert originals.find_removed(resolved, earlier, present) == []
 
 
-def test_override_file_picks_up_a_command_option_added_after_secrets_were_migrated(tmp_path):
+def test_regenerated_override_file_includes_a_flag_newly_added_to_the_container_command(tmp_path):
     compose = "services:\n  cache:\n    image: app\n    command: serve --requirepass ${PASSWORD}\n"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-cache\n"})
     shop.remove_originals()

@@ -196,7 +196,7 @@ secrets:
 """
 
 
-def test_secrets_volume_does_not_collide_with_remaining_compose_secrets(tmp_path):
+def test_adopt_mounts_its_volume_elsewhere_if_compose_secrets_still_use_the_default_path(tmp_path):
     files = {"inside.txt": "first-file", "other.txt": "second-file", "compose.yaml": MOUNTS}
     files[".env"] = "POSTGRES_PASSWORD=from-env-file\n"
     shop = AdoptedProject(tmp_path, files, include=("cache.LICENCE",), exclude=("CACHE_TOKEN",))
@@ -310,7 +310,7 @@ def test_compose_refuses_migrated_services_if_the_generated_override_file_is_omi
 
 
 @pytest.mark.control("T-181", without="cluster/features/adopt/guard.py::add_guards")
-def test_migrated_service_cannot_start_with_the_placeholder_left_in_place_of_its_secret(
+def test_migrated_service_cannot_start_with_a_placeholder_instead_of_the_real_secret(
     tmp_path, monkeypatch
 ):
     monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
@@ -377,9 +377,10 @@ def test_removing_plaintext_secrets_leaves_the_volumes_of_each_service_unchanged
 @pytest.mark.parametrize(
     ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
 )
-def test_plaintext_secrets_are_kept_if_starting_without_override_file_cannot_be_prevented(
+def test_adopt_refuses_to_remove_plaintext_secrets_if_a_service_could_start_without_them(
     tmp_path, inherits, reason
 ):
+    """A service gets no secrets if Compose starts it without the generated override file."""
     compose = f"""\
 services:
   web: &web {{image: app, environment: {{API_TOKEN: of-the-web}}}}
@@ -391,7 +392,7 @@ services:
     assert shop.files() == {"compose.yaml": compose}
 
 
-def test_repair_passes_secret_in_a_variable_if_the_image_cannot_read_it_from_a_file(
+def test_adopt_switches_to_an_environment_variable_if_the_image_cannot_read_a_secret_file(
     tmp_path, monkeypatch
 ):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
@@ -480,7 +481,7 @@ def test_adopt_plan_creates_one_secret_per_credential_and_explains_how_to_rotate
         ("; exec", "; printf mine; exec", "mine<new>"),
     ],
 )
-def test_entrypoint_wrapper_is_updated_for_a_new_image_and_keeps_manual_edits(
+def test_regenerating_the_override_file_for_a_new_image_keeps_manual_edits(
     tmp_path, old, edit, printed
 ):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
@@ -593,9 +594,7 @@ services:
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_edit_to_a_connection_string_is_copied_to_the_override_file_or_causes_a_warning(
-    tmp_path, are_removed
-):
+def test_adopt_never_silently_ignores_a_later_edit_to_a_connection_string(tmp_path, are_removed):
     def edit(name, *pairs):
         text = shop.files()[name]
         for old, new in pairs:
@@ -630,7 +629,7 @@ def test_edit_to_a_connection_string_is_copied_to_the_override_file_or_causes_a_
     assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
 
 
-def test_database_url_keeps_its_database_name_if_one_variable_supplied_name_and_password(tmp_path):
+def test_removing_a_plaintext_password_keeps_an_identical_database_name_in_the_url(tmp_path):
     compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
     shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
     assert shop.remove_originals()[".env"] == 'PASS=""\n'
@@ -638,7 +637,7 @@ def test_database_url_keeps_its_database_name_if_one_variable_supplied_name_and_
     assert renew_override(shop, shop.override, IMAGES["app"]).override == shop.override
 
 
-def test_scripts_that_read_a_migrated_secret_are_listed_even_after_plaintext_is_removed(tmp_path):
+def test_adopt_lists_scripts_that_still_read_a_secret_from_its_plaintext_location(tmp_path):
     compose = """\
 services:
   db:

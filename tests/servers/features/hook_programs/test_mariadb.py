@@ -162,7 +162,7 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
     await call_db_hook(hooks, HookAction.ROLLBACK, NEW, current)
 
 
-async def test_revocation_reports_but_does_not_remove_a_password_unknown_to_strongroom(
+async def test_hook_reports_but_keeps_a_mariadb_password_that_strongroom_does_not_manage(
     server: Path, tmp_path: Path
 ) -> None:
     """A MariaDB account can have several passwords, including one that was set before Strongroom
@@ -188,7 +188,7 @@ async def test_revocation_reports_but_does_not_remove_a_password_unknown_to_stro
     assert [mariadb_admits(server, "web", password) for password in ("first", NEW)] == [False, True]
 
 
-async def test_revoking_old_password_keeps_active_passwords_and_unix_socket_authentication(
+async def test_revoking_one_password_keeps_all_other_ways_to_log_in_to_the_account(
     server: Path, tmp_path: Path
 ) -> None:
     rules = "unix_socket OR mysql_native_password USING PASSWORD('first')"

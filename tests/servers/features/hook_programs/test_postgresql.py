@@ -247,7 +247,7 @@ async def test_password_is_reported_as_unverified_if_pg_hba_method_is_trust_or_r
     assert server.admits("web", "second")
 
 
-async def test_hook_that_creates_a_role_per_secret_version_refuses_to_rotate_a_plain_password(
+async def test_hook_that_creates_a_role_per_password_refuses_to_rotate_a_manually_set_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
@@ -261,7 +261,7 @@ async def test_hook_that_creates_a_role_per_secret_version_refuses_to_rotate_a_p
         await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD[::-1])
 
 
-async def test_revocation_reports_unmanaged_passwords_that_still_work_with_sql_to_disable_them(
+async def test_hook_reports_working_postgresql_passwords_that_strongroom_does_not_manage(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks, lost, pinned = write_hook(server, tmp_path), "l" * 32, "p" * 32
@@ -284,7 +284,7 @@ async def test_revocation_reports_unmanaged_passwords_that_still_work_with_sql_t
     assert result == HookResult(open_sessions=0)
 
 
-async def test_role_created_for_a_secret_version_gets_the_settings_of_the_application_role(
+async def test_role_created_by_a_rotation_copies_the_settings_of_the_application_role(
     server: PostgreSQL, tmp_path: Path
 ):
     server.query(

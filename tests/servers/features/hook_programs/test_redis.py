@@ -166,7 +166,7 @@ async def test_rotated_passwords_survive_redis_restarts(server: tuple[Path, Path
         assert redis_admits(base, "web", new) is True
 
 
-async def test_revoking_old_password_reports_unknown_passwords_and_open_sessions(
+async def test_hook_reports_working_redis_passwords_that_strongroom_does_not_manage(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, _users = server
@@ -188,7 +188,7 @@ async def test_revoking_old_password_reports_unknown_passwords_and_open_sessions
     assert all(redis_admits(base, "web", password) for password in ("first", "pinned", NEW))
 
 
-async def test_hook_fails_for_disabled_or_nopass_user(
+async def test_rotation_hook_fails_if_the_redis_user_is_disabled_or_needs_no_password(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, _users = server
@@ -221,7 +221,7 @@ async def test_config_rewrite_that_would_break_redis_restart_is_refused(
         assert try_old_and_new(base) == (True, False)
 
 
-async def test_rewriting_config_of_remote_redis_needs_opt_in_only_for_the_first_rotation(
+async def test_only_the_first_rotation_needs_permission_to_rewrite_a_remote_redis_config_file(
     tmp_path: Path,
 ) -> None:
     (port,) = find_free_ports(1)

@@ -24,13 +24,15 @@ def find_problem(directory: Path, **fields: str) -> str:
     "address",
     ["localhost", "127.0.0.1:6380", "::1", "[::1]:6380", "/run/redis/redis.sock"],
 )
-def test_local_address_needs_no_ca_file(tmp_path: Path, address: str) -> None:
+def test_rotation_hook_needs_no_ca_file_for_a_database_on_the_same_machine(
+    tmp_path: Path, address: str
+):
     assert find_problem(tmp_path, address=address) == ""
 
 
 @pytest.mark.threat("T-38")
 @pytest.mark.parametrize("address", ["db.example", "192.0.2.1:6379", "localhost.example"])
-def test_remote_database_without_tls_requires_ca_file_setting_to_be_explicitly_empty(
+def test_rotation_hook_requires_tls_for_a_remote_database_unless_explicitly_turned_off(
     tmp_path: Path, address: str
 ) -> None:
     assert "db.toml lacks ca_file" in find_problem(tmp_path, address=address)
@@ -71,7 +73,7 @@ def test_password_file_readable_by_group_is_refused(tmp_path: Path) -> None:
         hooks.check("db")
 
 
-def test_checking_a_rotation_hook_fails_for_a_secret_that_it_is_not_configured_for(tmp_path: Path):
+def test_rotation_hook_configured_for_one_secret_is_refused_for_any_other_secret(tmp_path: Path):
     hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     hooks.check("db", "db-password")
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):

@@ -62,7 +62,7 @@ async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) ->
 
 @pytest.mark.threat("T-54")
 @pytest.mark.parametrize("service_id", [MUTE, "unknown", "../x"])
-async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enabled(
+async def test_agent_serves_logs_only_for_services_on_its_node_that_have_logging_enabled(
     node: Node, service_id: str
 ) -> None:
     """The agent reads a program's log from a Unix socket, which can outlast the service or its

@@ -122,7 +122,9 @@ async def test_mounting_a_volume_with_an_expired_secret_is_refused_even_after_ag
         assert "lost files at the end of their lease" in await try_mount(config)
 
 
-async def test_mount_waits_for_unreachable_manager_only_with_wait_option(config) -> None:
+async def test_mounting_a_volume_waits_for_an_unreachable_manager_only_if_the_wait_option_is_set(
+    config,
+):
     async with serve_peer(TlsPeer()) as manager:
         enrol_agent(config, manager)
     async with run_agent(config):
@@ -203,7 +205,9 @@ async def test_container_waiting_for_secrets_starts_even_if_listing_docker_volum
         await poll_until(lambda: container.status == "running")
 
 
-async def test_container_start_is_not_retried_after_unrelated_error(config, manager, engine):
+async def test_agent_stops_retrying_a_container_that_fails_for_a_reason_unrelated_to_secrets(
+    config, manager, engine
+):
     container = engine.add("db", breaks="port is already allocated")
     async with run_agent(config):
         await create_volume(config, wait="0")

@@ -163,7 +163,7 @@ async def test_container_stopped_while_restart_is_queued_is_not_restarted(node) 
     assert node.restarted == ["a", "b"]
 
 
-async def test_container_that_stops_while_docker_hangs_is_not_restarted(node) -> None:
+async def test_container_that_stops_just_before_a_planned_restart_is_left_stopped(node) -> None:
     node.on_inspect = lambda _: node.pids.pop("a", None)
     async with node.run_agent():
         await node.change_files()
@@ -177,7 +177,7 @@ async def test_container_queued_for_restart_is_restarted_only_once_if_secrets_ch
     assert sorted(node.restarted) == ["a", "a", "b", "c"]
 
 
-async def test_failed_restart_is_retried_with_backoff_without_delaying_others(node) -> None:
+async def test_failed_container_restart_is_retried_with_backoff(node) -> None:
     node.on_restart = refuse_a
     async with node.run_agent():
         await node.change_files()
@@ -194,7 +194,7 @@ async def test_failed_restart_is_retried_with_backoff_without_delaying_others(no
     assert node.restarted == ["b", "c", "a"]
 
 
-async def test_restarted_agent_restarts_only_containers_still_on_old_files(node) -> None:
+async def test_agent_at_startup_restarts_only_containers_that_still_use_outdated_secrets(node):
     async with node.run_agent():
         node.containers.notify([VOLUME])  # and it stops before its first request
     del node.pids["b"]
@@ -207,7 +207,9 @@ async def test_restarted_agent_restarts_only_containers_still_on_old_files(node)
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(node, is_removed):
+async def test_container_that_fails_to_start_is_reported_until_it_runs_or_is_removed(
+    node, is_removed
+):
     node.fail_start_of_a("failed to create shim task")
     async with node.run_agent():
         await node.change_files()
@@ -227,7 +229,8 @@ async def test_container_restart_blocked_by_missing_secret_files_is_not_reported
         assert node.attempts_s == [0]
 
 
-async def test_sidecar_is_restarted_once_after_container_whose_network_it_shares(node) -> None:
+async def test_sidecar_is_restarted_after_its_main_container(node) -> None:
+    """A sidecar shares the network of its main container, and loses it when that restarts."""
     node.join_networks(a="y", x="a", y="b")
     async with node.run_agent():
         await node.change_files()
@@ -235,7 +238,8 @@ async def test_sidecar_is_restarted_once_after_container_whose_network_it_shares
 
 
 @pytest.mark.threat("T-215")
-async def test_sidecar_is_not_restarted_if_it_is_one_off_or_stopped_or_its_network_is_intact(node):
+async def test_sidecar_containers_are_not_restarted_unnecessarily_when_secrets_change(node):
+    """A sidecar needs no restart if it is a one-off job, is stopped, or still has its network."""
     node.join_networks(job="a", stopped="a", b="owner", behind="b", via_host="c", x="y", y="x")
     node.modes["c"] = HostConfig("host")
     node.one_off.add("job")
@@ -298,7 +302,7 @@ async def test_sidecar_is_restarted_again_when_main_container_recovers_from_cras
     assert node.restarted == ["a", "x", "b", "c", "x"]
 
 
-async def test_secret_rollback_does_not_clear_the_error_about_a_crashed_container_and_its_sidecar(
+async def test_crashed_container_is_still_reported_after_its_secret_is_rolled_back(
     node,
 ):
     node.modes["b"] = HostConfig(pid_mode="container:a")
@@ -335,7 +339,9 @@ async def test_container_that_agent_cannot_restart_is_reported_until_someone_res
         ("exited:3 change exited:3 exited:3", [RESTART_FAILED, UNPROVEN, ""]),
     ],
 )
-async def test_reported_restart_status_tracks_container_state(states, expected, tmp_path) -> None:
+async def test_agent_reports_whether_a_container_keeps_running_after_a_restart(
+    states, expected, tmp_path
+):
     states = f"running running {states}"  # before the restart
     script, crashes, seen = iter(states.replace("change", "change exited").split()), [], []
 

@@ -13,9 +13,10 @@ from strongroom.agent.host import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
 
-async def test_restarted_agent_sends_pending_on_change_signal_once_container_has_a_handler(
+async def test_reload_signal_is_postponed_until_the_container_has_a_signal_handler(
     tmp_path, monkeypatch
 ):
+    """The postponed signal must be sent even if the agent restarts in the meantime."""
     monkeypatch.setattr(containers, "AGAIN_S", 0.0)
     volume = Volume(name="shop_red", service="red", signal="USR1")
     program = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)

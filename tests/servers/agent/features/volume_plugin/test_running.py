@@ -72,7 +72,9 @@ def test_container_that_mounts_only_the_parent_of_a_volume_does_not_count_as_usi
 
 
 @pytest.mark.parametrize("place", ["tmp/safe-mount123", f"overlay2/{'0' * 64}/merged/run/secrets"])
-def test_internal_docker_mount_does_not_count_as_volume_use(machine, place):
+def test_container_that_sees_a_volume_only_in_docker_internal_paths_is_not_counted_as_a_user(
+    machine, place
+):
     mounts = f'mount -t tmpfs none /mnt; mkdir -p /mnt/{place}; mount --bind "$V" /mnt/{place}'
     machine.start("monitor", OWN_PIDS, mounts)
     assert machine.find() == []
@@ -86,7 +88,7 @@ def test_container_with_several_processes_is_listed_once_with_its_main_process(m
     assert machine.find_pids() == [first]
 
 
-def test_containers_that_share_a_pid_or_ipc_namespace_are_found(machine):
+def test_agent_detects_which_containers_share_a_pid_or_ipc_namespace(machine):
     app = machine.start("app", f"{OWN_PIDS} --ipc", VOLUME)
     sidecar = machine.start("sidecar", f"nsenter --pid --target {app} {HOST_PIDS} --ipc", VOLUME)
     assert machine.find_pids() == [app, sidecar]
@@ -99,6 +101,8 @@ def test_containers_that_share_a_pid_or_ipc_namespace_are_found(machine):
 
 
 @pytest.mark.parametrize(("name", "expected"), [(r"name\xc3", True), ("runc:[2:INIT]", False)])
-def test_container_with_any_process_name_except_runc_init_can_be_signalled(machine, name, expected):
+def test_container_is_not_ready_for_signals_while_runc_is_still_starting_it(
+    machine, name, expected
+):
     machine.start("app", OWN_PIDS, f"{VOLUME}; trap : HUP; printf '{name}' >/proc/self/comm")
     assert [container.handles(signal.SIGHUP) for container in machine.find()] == [expected]

@@ -98,7 +98,7 @@ async def test_image_may_mount_volume_if_its_manifest_or_its_multi_platform_inde
 
 
 @pytest.mark.parametrize(("before", "after"), [({}, {"web": AMD64}), ({"web": AMD64}, {})])
-async def test_withdrawing_image_signature_wipes_volume_even_if_reported_image_digests_changed(
+async def test_withdrawing_an_image_signature_wipes_the_volume_even_after_a_docker_upgrade(
     node, before, after
 ) -> None:
     """Only some versions of Docker and of the agent report an image's manifest digest, so an
@@ -134,9 +134,10 @@ async def test_withdrawing_image_signature_wipes_volume_and_signing_again_refill
         assert await node.fetch_fault() == ""
 
 
-async def test_image_signature_withdrawal_wipes_volume_despite_a_service_error_or_agent_downtime(
+async def test_withdrawing_an_image_signature_wipes_the_volume_even_if_secret_delivery_is_failing(
     node: Node,
 ):
+    """The volume is also wiped if the signature was withdrawn while the agent was down."""
     node.store(build_team(GOOD))
     async with node.run_agent():
         await node.start("web", GOOD)
@@ -176,7 +177,9 @@ async def test_secret_that_requires_signed_images_never_reaches_a_container_with
         assert B_1 in node.values()
 
 
-async def test_new_secret_is_withheld_until_a_newly_required_team_signs_the_image(node: Node):
+async def test_container_gets_no_new_secret_until_every_required_team_has_signed_its_image(
+    node: Node,
+):
     both = [("a", 1), ("b", 1)]
     node.store(build_team(GOOD, OTHER))
     async with node.run_agent():
@@ -265,7 +268,7 @@ async def test_agent_restarted_without_a_manager_still_keeps_secrets_from_unsign
         assert not (node.config.mount_root / "red").exists()
 
 
-async def test_agent_advertises_signature_checking_only_with_volume_plugin_and_docker_socket(
+async def test_agent_offers_image_signature_checks_only_if_docker_integration_is_fully_configured(
     node: Node,
 ):
     hellos = []
@@ -344,7 +347,7 @@ async def test_service_that_requires_signed_images_gets_secrets_only_through_vol
         assert (await call(plugin, "SecretProvider.GetSecret", **swarm))["Value"]
 
 
-async def test_health_and_on_change_commands_do_not_run_if_service_requires_signed_images(
+async def test_health_and_reload_commands_do_not_run_if_the_service_requires_signed_images(
     node: Node,
 ):
     reports = []

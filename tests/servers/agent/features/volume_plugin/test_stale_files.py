@@ -91,7 +91,7 @@ async def node(config: AgentConfig) -> AsyncIterator[Node]:
             yield Node(manager, response["Mountpoint"])
 
 
-async def test_bind_mounted_secret_file_is_reported_stale_only_after_that_secret_is_rotated(node):
+async def test_bind_mounted_secret_file_is_reported_as_outdated_once_the_secret_is_rotated(node):
     async with node.run_container('touch "my key"; mount --bind "$V/a" "my key"') as seen:
         await node.wait_for_report(1, "")
         await node.rotate(a=1, b=2)
@@ -102,14 +102,14 @@ async def test_bind_mounted_secret_file_is_reported_stale_only_after_that_secret
         assert sum(map(bool, errors)) == 1
 
 
-async def test_bind_mounted_data_directory_is_reported_stale_after_rotation(node):
+async def test_bind_mounted_subdirectory_of_a_volume_is_reported_as_outdated_after_a_rotation(node):
     async with node.run_container('mkdir all; mount --bind "$V/..data" all'):
         await node.wait_for_report(1, "")
         await node.rotate(a=1, b=2)
         await node.wait_for_report(0, "stale files (subpath)")
 
 
-async def test_secret_file_hidden_by_a_mount_is_reported_only_for_the_container_with_that_mount(
+async def test_agent_reports_a_container_in_which_a_mount_hides_a_secret_file(
     node,
 ):
     whole = 'mkdir all; mount --bind "$V" all'
@@ -125,7 +125,7 @@ async def test_secret_file_hidden_by_a_mount_is_reported_only_for_the_container_
 
 
 @pytest.mark.parametrize("cause", list(Cause))
-def test_error_about_many_stale_files_is_shortened_without_losing_its_repair_command(cause):
+def test_long_error_about_outdated_secret_files_is_shortened_but_keeps_the_suggested_fix(cause):
     found = [UnreadFile(f"{number:064x}"[::-1], cause, "t" * 128) for number in range(1000)]
     text = describe_unread_files(found, is_restarting=False)
     assert len(text) <= ERROR_LENGTH

@@ -58,7 +58,7 @@ async def test_volume_socket_serves_current_values_across_agent_restart(node):
 
 
 @pytest.mark.threat("T-173")
-async def test_open_connection_gets_no_secrets_after_the_image_signature_is_withdrawn(node):
+async def test_withdrawing_an_image_signature_blocks_secret_reads_even_on_an_open_connection(node):
     request = b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n"
     node.config = replace(node.config, keep_alive=("red",))
     node.store(build_team(GOOD))

@@ -151,7 +151,7 @@ async def test_volume_is_wiped_when_the_lease_on_its_secrets_expires(config: Age
             assert (path / "b").exists()
 
 
-async def test_expiry_of_one_secret_keeps_the_other_files_even_if_volume_is_nearly_full(
+async def test_nearly_full_volume_keeps_its_valid_secrets_when_one_secret_expires(
     config: AgentConfig,
 ):
     """Removing an expired file must work without space on the tmpfs to copy the remaining files."""
@@ -191,7 +191,7 @@ async def test_secret_removed_from_a_service_is_erased_from_its_volume_despite_a
 
 
 @pytest.mark.threat("T-211")
-async def test_kernel_file_lease_does_not_delay_volume_update(
+async def test_process_that_locks_a_secret_file_cannot_delay_an_update_of_the_volume(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with run_agent(config):
@@ -297,7 +297,7 @@ async def test_invalid_plugin_requests_get_explanatory_errors(
         assert "--engine-socket" in str(restart["Err"])
 
 
-async def test_swarm_secret_provider_finds_secret_by_service_name(
+async def test_docker_swarm_can_fetch_a_secret_of_a_service_through_the_plugin(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with run_agent(config):

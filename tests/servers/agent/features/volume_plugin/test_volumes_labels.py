@@ -41,7 +41,9 @@ async def assign(manager, assignment):
 
 
 @pytest.mark.threat("T-146")
-async def test_volume_gets_no_files_of_same_named_service_without_required_label(config, manager):
+async def test_volume_that_requires_a_label_gets_no_secrets_from_a_service_without_the_label(
+    config, manager
+):
     async with run_agent(config):
         await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)
@@ -60,7 +62,7 @@ async def test_volume_gets_no_files_of_same_named_service_without_required_label
 
 
 @pytest.mark.control("T-146", without="agent/features/volume_plugin/volumes.py::_service_of")
-async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
+async def test_disabling_the_label_check_lets_secrets_of_the_wrong_team_into_a_volume(
     config, manager, monkeypatch
 ) -> None:
     async with run_agent(config):
@@ -74,7 +76,7 @@ async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
         assert (path / "a").read_bytes() == A_2
 
 
-async def test_agent_keeps_labels_of_an_unchanged_service_if_an_older_manager_omits_them(
+async def test_agent_remembers_service_labels_when_a_manager_of_an_earlier_release_omits_them(
     config, manager
 ):
     async with run_agent(config):
@@ -88,7 +90,7 @@ async def test_agent_keeps_labels_of_an_unchanged_service_if_an_older_manager_om
 
 
 @pytest.mark.threat("T-146")
-async def test_agent_commands_refuse_a_service_that_lacks_the_label_given_in_the_label_flag(
+async def test_label_flag_makes_the_agent_cli_refuse_a_service_without_the_given_label(
     config, manager
 ):
     async def run(verb, *words):

@@ -8,7 +8,7 @@ from strongroom.agent.features.volume_plugin.volumes import OPTIONS, Volume, par
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-def test_service_is_the_only_required_volume_option() -> None:
+def test_service_name_is_the_only_required_volume_option() -> None:
     assert parse("shop_db", {"service": "db"}) == Volume(name="shop_db", service="db")
 
 
@@ -74,9 +74,7 @@ def test_volume_without_a_name_is_refused() -> None:
 @given(
     st.dictionaries(st.sampled_from([*OPTIONS, "x"]), st.text(max_size=12)), st.text(max_size=70)
 )
-def test_arbitrary_volume_options_parse_or_raise_invalid_request(
-    options: dict[str, str], name: str
-) -> None:
+def test_random_volume_options_never_crash_the_parser(options: dict[str, str], name: str) -> None:
     try:
         volume = parse(name, options)
     except InvalidRequest:

@@ -23,7 +23,7 @@ AS_FILE = (Variable("PASSWORD", SECRET, setting="PASSWORD_FILE"),)
         ({"command": (SECRET,), "entrypoint": ()}, None),
     ],
 )
-def test_entrypoint_wrapper_detection_ignores_templates_generated_for_other_purposes(
+def test_ordinary_secret_template_is_not_mistaken_for_a_container_entrypoint_wrapper(
     tmp_path, fields, expected
 ):
     templates = Move("web", "shop-web", "/run/secrets", **fields).templates()
@@ -37,7 +37,7 @@ def test_entrypoint_wrapper_detection_ignores_templates_generated_for_other_purp
     ("is_used", "other_service", "expected"),
     [(False, "web", False), (True, "web", True), (False, "job", True)],
 )
-def test_old_volume_that_no_container_uses_is_not_reported_as_needing_a_restart(
+def test_unused_volume_causes_no_warning_that_a_container_needs_a_restart(
     tmp_path, is_used, other_service, expected
 ):
     """`compose adopt --restart-on-change` moves a container to a new volume, and leaves the old

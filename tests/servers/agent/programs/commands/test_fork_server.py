@@ -116,7 +116,7 @@ async def test_single_fork_server_starts_on_demand_and_exits_when_idle(commands,
     assert await commands.run("red", "true") == 0
 
 
-async def test_killed_fork_server_ends_its_commands_and_is_replaced(commands) -> None:
+async def test_killed_fork_server_is_replaced_without_leaving_child_processes_behind(commands):
     async with commands.run_hanging("blue") as hanging:
         (server,) = commands.find_servers()
         processes = [server, *list_descendants(server)]
@@ -128,12 +128,12 @@ async def test_killed_fork_server_ends_its_commands_and_is_replaced(commands) ->
 
 
 @pytest.mark.usefixtures("unisolated")
-async def test_command_run_without_isolation_returns_its_exit_code_or_signal(commands) -> None:
+async def test_fork_server_returns_the_exit_status_of_a_child_that_runs_without_a_sandbox(commands):
     assert await commands.run("red", "exit 3") == 3
     assert await commands.run("red", "kill $$") == -signal.SIGTERM
 
 
-async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> None:
+async def test_child_of_the_fork_server_starts_in_a_new_session_with_no_signals_blocked(commands):
     async with commands.run_hanging("blue"):
         (server,) = commands.find_servers()
         supervisor, _init, command, *_ = list_descendants(server)
@@ -165,7 +165,9 @@ async def test_fork_server_keeps_working_after_its_package_is_deleted_from_pytho
     assert await commands.run("red", "true") == 0
 
 
-async def test_fork_server_imports_only_strongroom_from_pythonpath(commands, monkeypatch, tmp_path):
+async def test_pythonpath_cannot_override_standard_library_modules_in_the_fork_server(
+    commands, monkeypatch, tmp_path
+):
     (tmp_path / "json.py").write_text("raise SystemExit(1)")
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{fork_server._LIBRARY}")
     assert await commands.run("red", "true") == 0
@@ -197,7 +199,7 @@ async def test_fork_server_memory_contains_no_secrets_or_credentials_or_command_
 
 
 @pytest.mark.threat("T-200")
-async def test_command_inherits_no_sockets_and_no_memory_of_other_commands(commands) -> None:
+async def test_child_of_the_fork_server_inherits_no_sockets_or_data_of_its_siblings(commands):
     async with commands.run_hanging("blue"):
         (server,) = commands.find_servers()
         of_blue = list_descendants(server)

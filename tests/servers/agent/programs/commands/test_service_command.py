@@ -14,7 +14,7 @@ from tests.harness.host.mounts import reachable_directory
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-57")
-async def test_command_is_killed_even_if_caller_is_cancelled_twice(monkeypatch):
+async def test_cancelling_a_health_or_reload_command_twice_still_kills_the_process(monkeypatch):
     """If a service is removed while its command is already being stopped, the asyncio task is
     cancelled a second time. That must not interrupt the cleanup, or the command could still be
     running when a new service replaces the removed one.

@@ -75,7 +75,7 @@ async def test_command_started_by_agent_has_resource_limits_and_highest_oom_scor
     assert seen.read_text().splitlines()[-1] == "1000"
 
 
-async def test_exec_program_inherits_resource_limits_of_caller(node: Node) -> None:
+async def test_program_started_with_exec_inherits_the_resource_limits_of_the_caller(node: Node):
     done = await node.run_exec("red", "sh", "-c", SHOWN)
     own = Path("/proc/self/limits").read_text()
     found, expected = parse_hard_limits(done.stdout), parse_hard_limits(own)
@@ -87,13 +87,15 @@ async def test_exec_program_inherits_resource_limits_of_caller(node: Node) -> No
 
 
 @pytest.mark.threat("T-60")
-async def test_command_fails_when_it_exceeds_memory_or_process_limit(node: Node) -> None:
+async def test_health_or_reload_command_fails_when_it_exceeds_its_memory_or_process_limit(
+    node: Node,
+):
     assert await run(node, PYTHON, "-I", "-c", TAKES_TOO_MUCH) == 1
     assert await run(node, PYTHON, "-I", "-c", FORKS, str(2 * PROCESSES)) == 1
     assert await run(node, PYTHON, "-I", "-c", FORKS, "20") == 0
 
 
-async def test_existing_service_processes_do_not_count_against_process_limit_of_a_command(
+async def test_busy_service_does_not_use_up_the_process_limit_of_a_health_or_reload_command(
     node: Node,
 ):
     """The kernel counts processes per uid, and a command shares its uid with the service.

@@ -28,7 +28,7 @@ async def wait_for_starts(count: int, began: list[int]) -> None:
 
 
 @pytest.mark.threat("T-59")
-async def test_hanging_commands_do_not_block_later_commands() -> None:
+async def test_hanging_health_checks_do_not_stop_queued_checks_from_starting() -> None:
     scheduler, began = CommandScheduler(slot_s=SHORT_S, max_slow_checks=1_000), []
     tasks = [asyncio.create_task(hold_slot(scheduler, began, n)) for n in range(5 * MAX_CONCURRENT)]
     await wait_for_starts(len(tasks), began)
@@ -48,7 +48,7 @@ async def test_scheduler_limits_number_of_concurrent_commands() -> None:
     await cancel_tasks(tasks)
 
 
-async def test_overloaded_scheduler_cancels_oldest_slow_health_checks_but_no_on_change_command():
+async def test_overloaded_scheduler_cancels_slow_health_checks_but_never_a_reload_command():
     scheduler, began = CommandScheduler(max_concurrent=1, max_slow_checks=2, slot_s=SHORT_S), []
     reaction = asyncio.create_task(hold_slot(scheduler, began, 0, is_check=False))
     await wait_for_starts(1, began)
@@ -63,7 +63,7 @@ async def test_overloaded_scheduler_cancels_oldest_slow_health_checks_but_no_on_
     assert all(isinstance(end, asyncio.CancelledError) for end in ends)
 
 
-async def test_timeout_of_a_scheduled_command_propagates_to_the_caller() -> None:
+async def test_scheduler_passes_a_health_check_timeout_on_to_the_caller() -> None:
     scheduler = CommandScheduler()
     with pytest.raises(TimeoutError):
         async with scheduler.slot(is_check=True), asyncio.timeout(SHORT_S):

@@ -117,7 +117,7 @@ async def test_command_started_by_agent_can_move_files_between_directories(
 
 
 @pytest.mark.threat("T-57")
-async def test_background_processes_of_command_are_killed_when_it_ends(
+async def test_health_or_reload_command_leaves_no_background_processes_behind(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
     """A health or on-change command runs in the pid namespace of the service's program. That
@@ -208,7 +208,7 @@ async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> 
         assert await waiting.wait() == 0
 
 
-async def test_one_off_job_run_with_exec_is_not_listed_as_a_program_of_the_service(node: Node):
+async def test_one_off_job_is_not_mistaken_for_the_main_process_of_a_service(node: Node):
     arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red", "--job"]
     job = await start_agent_command(*arguments, "--", "sh", "-c", "echo ready; read line")
     assert job.stdout is not None

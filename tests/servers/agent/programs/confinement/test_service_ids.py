@@ -35,12 +35,12 @@ FREE = Facts({(20_001, 20_001): ""}, {"db": (70, 71), "boss": (0, 0), "wheel": (
 TAKEN = Facts({(20_001, 20_001): "uid 20001 is the account ann"})
 
 
-def test_service_with_unused_uid_and_gid_is_accepted_unchanged() -> None:
+def test_service_is_accepted_if_no_local_account_uses_its_uid_or_gid() -> None:
     assert with_allowed_ids(OWN, False, FREE) is OWN
 
 
 @pytest.mark.threat("T-61")
-def test_uid_clash_with_local_user_disables_health_and_on_change_commands_of_a_service() -> None:
+def test_service_that_shares_a_uid_with_a_local_user_may_run_no_health_or_reload_command() -> None:
     assert "account ann" in with_allowed_ids(OWN, False, TAKEN).fault
     for known, there in ((OWN, True), (RED, False), (RED, True)):
         found = with_allowed_ids(known, there, TAKEN)
@@ -107,7 +107,7 @@ async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Pat
 
 @pytest.mark.threat("T-61")
 @pytest.mark.parametrize("facts", [FREE, TAKEN])
-async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_repeated(
+async def test_result_of_a_slow_uid_lookup_is_still_used_after_the_timeout(
     tmp_path: Path, facts: Facts
 ) -> None:
     """A service's health and on-change commands run only after its uid has been looked up. If late
@@ -135,7 +135,7 @@ async def test_account_lookup_that_finishes_after_its_timeout_is_used_and_not_re
     assert len(lookups) == 1
 
 
-async def test_late_result_of_account_lookup_is_cleared_even_if_all_services_were_removed(
+async def test_slow_uid_lookup_for_a_removed_service_leaves_no_result_pending(
     tmp_path: Path,
 ):
     """When the lookup of a uid finishes after its timeout, the agent checks its services again and
@@ -158,7 +158,7 @@ async def test_late_result_of_account_lookup_is_cleared_even_if_all_services_wer
     assert not ids.has_late_result
 
 
-async def test_lookup_result_that_a_uid_and_gid_are_unused_is_cached_for_one_minute(tmp_path: Path):
+async def test_uid_lookup_that_finds_no_conflict_is_cached_for_one_minute(tmp_path: Path):
     lookups: list[object] = []
     results = [FREE, TAKEN, FREE]
 

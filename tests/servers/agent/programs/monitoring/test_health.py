@@ -80,7 +80,7 @@ def test_failing_health_check_is_not_reported_until_its_retries_are_used_up() ->
     assert watch.reports(1) == ()
 
 
-def test_health_is_reported_again_on_new_connection() -> None:
+def test_service_health_is_reported_again_after_reconnecting_to_a_manager() -> None:
     watch = watch_services(build_service())
     run_check(watch, 2.0, GOOD)
     assert watch.reports(1) == build_reports(healthy=True)
@@ -104,7 +104,7 @@ def test_secret_rotation_discards_results_of_earlier_and_running_health_checks()
     assert watch.reports(1) == build_reports(healthy=True, version=2)
 
 
-def test_rollback_to_earlier_version_resets_health() -> None:
+def test_service_health_must_be_checked_again_after_a_secret_is_rolled_back() -> None:
     watch = watch_services(build_service())
     run_check(watch, 2.0, GOOD)
     assert watch.reports(1) == build_reports(healthy=True)
@@ -177,7 +177,7 @@ def test_out_of_range_check_interval_and_retries_are_clamped() -> None:
     assert len(watch_services(build_service(check=lazy)).start_due(3600.0)) == 1
 
 
-def test_health_check_lists_each_mounted_secret_version_only_once() -> None:
+def test_secret_version_used_by_two_files_is_recorded_once_for_the_health_report() -> None:
     twice = msgspec.structs.replace(
         build_service(), files=(*build_service().files, *build_service().files)
     )

@@ -59,7 +59,7 @@ def find_service_pids(word: str) -> list[int]:
 
 
 @pytest.mark.threat("T-35")
-async def test_health_command_runs_as_service_and_sees_current_files(
+async def test_health_command_runs_as_the_service_user_with_the_current_secret_files(
     config: AgentConfig, shared: Path
 ) -> None:
     seen = shared / "seen"
@@ -186,7 +186,7 @@ async def test_health_check_output_is_neither_reported_nor_logged(
     assert "value of a" not in "".join(capfd.readouterr())
 
 
-async def test_cancelled_command_is_killed_and_reaped_before_run_returns(config: AgentConfig):
+async def test_cancelled_health_command_leaves_no_running_or_zombie_process(config: AgentConfig):
     """In a container, there may be no init process to reap orphans. Unless the agent reaps a
     cancelled command itself, zombie processes would pile up.
     """
@@ -218,7 +218,7 @@ def record_calls(function, calls: list[str]):
     return call
 
 
-async def test_process_health_check_does_not_mistake_on_change_command_for_service_program(
+async def test_health_check_does_not_mistake_a_reload_command_for_the_running_service(
     config: AgentConfig, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = shared / "began"

@@ -11,7 +11,7 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol.wire import ServiceAssignment, Use, UseReport, UseRequest
 
 
-def test_service_usage_reports_continue_on_one_connection_after_a_request_on_another(tmp_path):
+def test_each_manager_connection_has_its_own_subscription_to_service_usage_reports(tmp_path):
     with TemporaryDirectory(dir="/dev/shm") as root:
         config = AgentConfig(tmp_path, tmp_path, MountKind.GIVEN, Path(root), unisolated=True)
         with closing(MountTable(config)) as table:

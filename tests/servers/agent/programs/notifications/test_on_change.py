@@ -47,7 +47,7 @@ async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> 
     await poll_until(lambda: len(manager.acks) == version)
 
 
-async def test_on_change_signal_reaches_the_program_after_its_secret_files_change(
+async def test_service_gets_its_reload_signal_after_a_secret_rotation(
     config: AgentConfig,
 ):
     red = msgspec.structs.replace(
@@ -63,7 +63,7 @@ async def test_on_change_signal_reaches_the_program_after_its_secret_files_chang
     assert done.stdout == "value of a version 2"
 
 
-async def test_on_change_signal_skips_program_without_handler(config: AgentConfig) -> None:
+async def test_reload_signal_is_not_sent_to_a_process_without_a_signal_handler(config: AgentConfig):
     """A backup job or a shell has no handler, so HUP or USR1 would kill it at each rotation."""
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="USR1"
@@ -79,7 +79,9 @@ async def test_on_change_signal_skips_program_without_handler(config: AgentConfi
         assert (await wait_for_exit(backup, b"\n")).code == 3
 
 
-async def test_on_change_sigterm_reaches_program_without_handler(config: AgentConfig) -> None:
+async def test_sigterm_used_as_reload_signal_is_sent_even_to_a_process_without_a_handler(
+    config: AgentConfig,
+):
     """The agent normally skips programs that have no handler for the on-change signal. SIGTERM is
     an exception, because operators choose it so that the program exits and is restarted.
     """
@@ -94,7 +96,7 @@ async def test_on_change_sigterm_reaches_program_without_handler(config: AgentCo
         assert await process.wait() == 128 + signal.SIGTERM
 
 
-async def test_on_change_command_runs_as_the_service_user_and_sees_the_new_files(
+async def test_reload_command_runs_as_the_service_user_with_the_new_secret_files(
     config: AgentConfig,
 ):
     with reachable_directory() as shared:
@@ -112,7 +114,9 @@ async def test_on_change_command_runs_as_the_service_user_and_sees_the_new_files
             assert seen.read_text() == f"{UID}\nvalue of a version 2"
 
 
-async def test_failed_on_change_notification_is_reported_to_manager(config: AgentConfig) -> None:
+async def test_failure_to_reload_a_service_after_a_rotation_is_reported_to_the_manager(
+    config: AgentConfig,
+):
     """A program that was not notified of a rotation keeps using the old password. Without a report,
     nobody would notice until that password is revoked and the program's logins fail.
     """
@@ -141,7 +145,7 @@ async def test_failed_on_change_notification_is_reported_to_manager(config: Agen
             await poll_until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
-async def test_failed_on_change_command_is_reported_again_after_the_service_is_updated(
+async def test_failed_reload_command_is_reported_again_after_the_service_is_updated(
     config: AgentConfig,
 ) -> None:
     """Updating a service makes the manager forget that its on-change command failed, so the agent
@@ -173,7 +177,7 @@ async def test_failed_on_change_command_is_reported_again_after_the_service_is_u
         assert notified[2:] == [OnChangeResult(RED, (VersionKey("a", 2),))]
 
 
-async def test_failed_on_change_command_is_retried_until_it_succeeds(config, monkeypatch):
+async def test_failed_reload_command_is_retried_until_it_succeeds(config, monkeypatch):
     monkeypatch.setattr(on_change, "FIRST_RETRY_S", 0.1)
     with reachable_directory() as shared:
         shared.chmod(0o777)
@@ -187,7 +191,7 @@ async def test_failed_on_change_command_is_retried_until_it_succeeds(config, mon
             await poll_until((shared / "succeeded").exists)
 
 
-async def test_hanging_on_change_command_is_killed_and_agent_stays_connected_to_manager(
+async def test_hanging_reload_command_is_killed_after_its_timeout(
     config: AgentConfig,
 ):
     with reachable_directory() as shared:
@@ -205,7 +209,9 @@ async def test_hanging_on_change_command_is_killed_and_agent_stays_connected_to_
             assert len(manager.sessions) == 1
 
 
-async def test_rotations_during_on_change_command_cause_only_one_more_run(config: AgentConfig):
+async def test_several_rotations_during_a_running_reload_command_cause_only_one_rerun(
+    config: AgentConfig,
+):
     with reachable_directory() as shared:
         shared.chmod(0o777)
         seen, goes_on = shared / "seen", shared / "goes-on"
@@ -227,7 +233,7 @@ async def test_rotations_during_on_change_command_cause_only_one_more_run(config
 
 @pytest.mark.threat("T-57")
 @pytest.mark.parametrize("changed", [{"uid": UID + 1}, {"gid": UID + 1}, None])
-async def test_on_change_command_is_killed_when_service_is_removed_or_its_uid_or_gid_changes(
+async def test_reload_command_is_killed_when_the_service_is_removed_or_gets_a_new_uid_or_gid(
     config: AgentConfig, changed: dict[str, int] | None
 ) -> None:
     with reachable_directory() as shared:
@@ -280,7 +286,7 @@ async def test_signal_queued_for_removed_service_is_not_sent_to_new_service_with
     assert done.code == 0
 
 
-async def test_agent_keeps_running_if_an_on_change_command_cannot_be_started(
+async def test_agent_keeps_running_if_a_reload_command_cannot_be_started(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Starting a command can fail, for example when the machine's process limit is reached."""

@@ -85,7 +85,7 @@ async def test_next_ldap_check_revokes_user_who_was_deleted_disabled_or_removed_
         await cluster.login("bob")
 
 
-async def test_reenabled_user_can_log_in_but_old_certificate_stays_refused(cluster, office):
+async def test_user_whose_ldap_account_is_enabled_again_must_log_in_again(cluster, office):
     LEAVING["disabled"](cluster.server)
     await cluster.run_check()
     assert (await cluster.look_up("bob"))["refusal"] == "the account is disabled"
@@ -204,7 +204,7 @@ async def test_failed_search_for_one_user_does_not_stop_check_of_others(
     assert office() == UNCHANGED | {"bob": None}
 
 
-async def test_logins_and_checks_fail_over_to_second_server(cluster, tmp_path):
+async def test_standby_ldap_server_is_used_when_the_preferred_server_is_down(cluster, tmp_path):
     first, second = cluster.server, Slapd(tmp_path / "second")
     _, carol = map(first.add_person, ("bob", "carol"))
     shutil.copy(first.directory / "data/data.mdb", second.directory / "data")

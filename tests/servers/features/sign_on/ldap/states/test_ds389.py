@@ -87,7 +87,7 @@ async def test_user_loses_access_after_exceeding_global_or_per_account_inactivit
     assert await observe_account(cluster, login) == INACTIVE
 
 
-async def test_lockout_or_expired_password_does_not_revoke_certificate(cluster, server):
+async def test_ldap_lockout_or_password_expiry_does_not_revoke_an_existing_login(cluster, server):
     dn = server.add_person("dan")
     login = await cluster.login("dan")
     guess_passwords(server, dn)
@@ -108,7 +108,7 @@ async def test_lockout_or_expired_password_does_not_revoke_certificate(cluster, 
     assert await observe_account(cluster, login) == LOCKED_OUT
 
 
-async def test_account_without_password_gets_permission_denied(cluster):
+async def test_login_is_denied_for_an_ldap_account_without_a_password(cluster):
     with pytest.raises(PermissionDenied):
         await cluster.login("newcomer")
 

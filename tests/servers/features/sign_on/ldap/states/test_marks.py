@@ -26,7 +26,7 @@ def has_ended(values):
         ("nsAccountLock", "TRUE", "false"),
     ],
 )
-def test_ldap_expiry_and_lock_attributes_disable_an_account_exactly_at_their_boundary_value(
+def test_ldap_account_counts_as_disabled_as_soon_as_it_expires_or_is_permanently_locked(
     attribute, ended, usable
 ):
     assert has_ended({attribute: ended}) is True

@@ -120,7 +120,9 @@ async def test_login_certificate_is_revoked_only_if_ldap_account_is_disabled_exp
     assert await observe_account(cluster, login) == expected
 
 
-async def test_lockout_by_wrong_passwords_does_not_revoke_certificate(cluster, slapd, login):
+async def test_ldap_lockout_after_wrong_passwords_does_not_revoke_an_existing_login(
+    cluster, slapd, login
+):
     guess_passwords(slapd, BOB)
     assert await observe_account(cluster, login) == LOCKED_OUT
 
@@ -135,7 +137,7 @@ async def test_idle_time_of_user_who_never_logged_in_counts_from_the_last_passwo
 
 
 @pytest.mark.parametrize("clue", ["assigned", "configuration"])
-async def test_idle_account_keeps_access_while_default_password_policy_cannot_be_determined(
+async def test_idle_user_keeps_access_while_the_applicable_ldap_password_policy_is_unknown(
     cluster, slapd, login, clue
 ):
     add_policy(slapd, f"cn=lax,{SUFFIX}")
