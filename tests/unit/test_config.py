@@ -174,7 +174,7 @@ def test_backup_command_is_split_like_a_shell_command() -> None:
     assert config.backup_keep == 7
 
 
-def test_unlock_command_needs_a_program_path_and_conflicts_with_unlock_key_file() -> None:
+def test_invalid_or_conflicting_unlock_command_setting_is_refused() -> None:
     command = "/bin/key 'm 1'"
     assert load(None, MINIMAL_SETTINGS | {"unlock_command": command}).unlock_command == (
         "/bin/key",

@@ -84,7 +84,7 @@ def test_library_log_message_is_written_as_json() -> None:
 
 
 @pytest.mark.parametrize("log_format", ["json", "text"])
-def test_program_starts_with_stderr_closed(log_format: str) -> None:
+def test_logging_does_not_crash_a_process_started_with_stderr_closed(log_format: str) -> None:
     program = WRITING.replace('"json"', repr(log_format)) + LIBRARY + "print('started')"
     command = 'exec "$0" -c "$1" 2>&-'
     done = subprocess.run(

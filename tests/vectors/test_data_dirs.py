@@ -14,14 +14,14 @@ from tests.vectors.data_dirs import VERSIONS, load_known_contents, unpack_data_d
 from tests.vectors.make_data_dir import count_records, open_stopped_store
 
 
-def test_every_release_has_a_stored_data_directory() -> None:
+def test_every_release_has_a_sample_data_directory_for_compatibility_tests() -> None:
     assert {load_known_contents(name)["version"] for name in VERSIONS} >= {
         release.name for release in RELEASED
     }
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_every_record_and_value_of_released_data_directory_decrypts(
+async def test_data_directory_written_by_each_past_release_still_decrypts(
     tmp_path: Path, version: str
 ) -> None:
     known = load_known_contents(version)

@@ -60,7 +60,7 @@ def test_saved_incremental_backup_in_backup_format_2_still_decrypts() -> None:
     ("name", "store_format"),
     [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5), ("backup_v0_7_0", 6)],
 )
-def test_saved_backups_of_newer_store_formats_still_decrypt(name: str, store_format: int) -> None:
+def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, store_format: int):
     known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
     backup = OpenBackup.open(HERE / f"{name}_whole.bin", key, HERE / f"{name}.bin")

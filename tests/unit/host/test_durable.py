@@ -69,7 +69,7 @@ def test_temporary_file_left_by_crash_does_not_block_writes(tmp_path: Path) -> N
     assert list_names(tmp_path) == ["seal"]
 
 
-def test_replace_does_not_follow_symlink_at_temporary_path(tmp_path: Path) -> None:
+def test_replacing_a_file_does_not_follow_a_symlink_planted_as_the_temporary_file(tmp_path: Path):
     victim = tmp_path / "victim"
     victim.write_bytes(b"precious")
     (tmp_path / ".seal.tmp").symlink_to(victim)
@@ -147,7 +147,7 @@ def test_erase_does_not_overwrite_file_that_is_open_for_reading(tmp_path: Path, 
 
 
 @each_erasure
-def test_erasing_a_key_file_does_not_zero_its_content_if_the_directory_fsync_fails(
+def test_deleted_key_file_is_not_zeroed_if_the_deletion_cannot_be_flushed_to_disk(
     tmp_path: Path, erase: Erase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail_for_directories(descriptor: int) -> None:

@@ -19,7 +19,7 @@ import pytest
         ("strongroom-agent get db --socket dead.sock", "agent", True),
     ],
 )
-def test_connection_error_suggests_systemctl_only_for_installed_unit(
+def test_connection_error_suggests_systemctl_only_if_the_daemon_has_a_systemd_unit(
     tmp_path, monkeypatch, command, daemon, uses_unit
 ):
     program, *words = command.split()

@@ -29,7 +29,7 @@ def run_swap_check(prefix, uid=0, release="6.12.0"):
     return json.loads(subprocess.check_output(command))
 
 
-def test_error_about_active_swap_keeps_its_advice_when_cut_to_the_maximum_length(tmp_path):
+def test_error_about_active_swap_still_includes_the_fix_when_truncated(tmp_path):
     obstacle, strength, detail = run_swap_check(without_noswap(tmp_path, has_swap=True))
     assert strength == "insecure"
     assert REMEDY in detail
@@ -49,7 +49,7 @@ def test_lack_of_the_noswap_mount_option_is_tolerated_while_swap_is_off(tmp_path
         (0, "5.14.0-backported", (False, "secure")),
     ],
 )
-def test_only_non_root_processes_infer_noswap_support_from_the_kernel_version(
+def test_swap_check_relies_on_the_kernel_version_only_when_not_run_as_root(
     tmp_path, uid, release, expected
 ):
     swaps = tmp_path / "swaps"

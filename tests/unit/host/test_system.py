@@ -28,7 +28,7 @@ def test_random_tokens_have_requested_size_and_differ(entropy: Entropy) -> None:
 
 
 @pytest.mark.parametrize("entropy", [Entropy(), SeededEntropy(1)])
-def test_jitter_stays_in_its_range(entropy: Entropy) -> None:
+def test_uniform_random_number_stays_within_the_requested_bounds(entropy: Entropy) -> None:
     assert all(2.0 <= entropy.uniform(2.0, 3.0) <= 3.0 for _ in range(100))
 
 

@@ -59,7 +59,7 @@ def test_background_exceptions_are_logged_with_location_but_no_message(configure
     ],
     ids=["strongroom", "strongroom-agent", "a child of exec"],
 )
-def test_crashing_command_prints_its_call_stack_on_one_line(program):
+def test_crash_traceback_is_printed_on_one_line(program):
     assert re.fullmatch(r".*KeyError at <string>:2 < \w+/\w+\.py:\d+.*\n", run(program))
 
 

@@ -15,7 +15,7 @@ from strongroom.lab import command_line
         ("../elsewhere", "elsewhere'"),
     ],
 )
-def test_lab_suggests_a_flag_to_write_elsewhere_if_the_checkout_is_not_writable(
+def test_lab_suggests_a_workaround_if_the_repository_is_not_writable(
     name, advice, monkeypatch, capsys
 ):
     def refuse(_arguments, layout):

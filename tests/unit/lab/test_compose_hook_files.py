@@ -65,9 +65,7 @@ def test_installing_a_rotation_hook_generates_a_password_once_and_prints_only_it
     assert read_files(hooks) == files
 
 
-def test_installing_a_rotation_hook_copies_a_supplied_password_file_and_prints_no_sql(
-    install, hooks
-):
+def test_rotation_hook_installer_uses_the_password_file_supplied_by_the_user(install, hooks):
     (hooks.parent / "db.password").write_text("mine")
     assert install() == ""
     assert read_files(hooks)["db.password"] == "mine"

@@ -59,7 +59,7 @@ def test_empty_line_or_end_of_input_skips_a_quiz_question(play, typed) -> None:
 
 
 @pytest.mark.parametrize("option", ["waits", "can_be_shown"])
-def test_quiz_question_is_skipped_in_unattended_runs_or_if_its_step_cannot_run(play, option):
+def test_quiz_question_is_skipped_if_the_lab_is_unattended_or_the_step_cannot_run(play, option):
     output, _code = play(b"b\n", {"kept out": True}, **{option: False})
     assert "guess" not in output
 
@@ -73,13 +73,13 @@ def test_quiz_question_is_skipped_in_unattended_runs_or_if_its_step_cannot_run(p
         {"other": True},
     ],
 )
-def test_quiz_question_is_scored_only_if_the_checks_of_its_step_passed(play, checks) -> None:
+def test_quiz_guess_is_not_scored_unless_the_lab_step_passes_its_checks(play, checks) -> None:
     output, _code = play(b"b\n", checks)
     assert output.splitlines()[-1].startswith("No answer: ")
     assert "Answer" not in output
 
 
-def test_every_quiz_question_has_a_valid_solution_and_checks_that_prove_it() -> None:
+def test_every_quiz_question_has_a_correct_choice_backed_by_lab_checks() -> None:
     for step in TOUR.steps:
         assert step.question.answer in step.question.choices
         assert step.question.evidence

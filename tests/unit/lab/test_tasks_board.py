@@ -51,9 +51,7 @@ def test_joining_requires_the_class_code(file: Path, monkeypatch) -> None:
 
 @pytest.mark.threat("T-169")
 @pytest.mark.control("T-169", without="lab/tasks/results.py::is_student")
-def test_student_cannot_impersonate_a_classmate_to_get_a_key_or_report_progress(
-    file: Path, monkeypatch
-):
+def test_student_cannot_impersonate_a_classmate(file: Path, monkeypatch):
     group = Class.load(file)
     alice, eve = group.student("alice"), group.student("eve")
     taking, speaking = Joining(group.code, "alice", eve.proof), Report("alice", eve.proof, WORKING)
@@ -95,7 +93,7 @@ def test_only_trainer_sees_class_code_and_can_toggle_solutions(file: Path, monke
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b'{"name": "\xff"}', b'{"x":' + b"[" * 7000, b" " * (BODY_LIMIT + 1)]
 )
-def test_malformed_request_is_refused(file: Path, path: str, body: bytes) -> None:
+def test_class_scoreboard_refuses_a_malformed_request(file: Path, path: str, body: bytes) -> None:
     before = file.read_bytes()
     assert open_board(file).send("POST", path, body).status == 400
     assert file.read_bytes() == before

@@ -32,7 +32,7 @@ def board(tmp_path: Path) -> Iterator[tuple[str, str]]:
             page.kill()
 
 
-def test_student_can_rejoin_a_class_after_another_student_replaced_the_key_file(
+def test_student_can_rejoin_the_class_after_a_classmate_joined_on_the_same_machine(
     board, tmp_path: Path
 ):
     file = tmp_path / "student.key"

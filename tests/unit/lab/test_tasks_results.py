@@ -98,7 +98,7 @@ def hand_in(browser: Browser, line: str) -> PageResponse:
     return browser.send("POST", "/hand-in", urlencode({"line": line}).encode())
 
 
-def test_board_page_records_result_and_escapes_student_name(group: Class, tmp_path: Path) -> None:
+def test_class_scoreboard_escapes_html_in_student_names(group: Class, tmp_path: Path) -> None:
     file = tmp_path / "class.key"
     group.save(file)
     browser = Browser(board.application(file), "trainer:8000")
@@ -115,7 +115,9 @@ def test_board_page_records_result_and_escapes_student_name(group: Class, tmp_pa
 
 
 @pytest.mark.parametrize("line", ["nonsense", "x" * (board.BODY_LIMIT + 1), "\udcff\x00"])
-def test_board_page_refuses_malformed_result_line(group: Class, tmp_path: Path, line: str) -> None:
+def test_class_scoreboard_refuses_a_malformed_exercise_result(
+    group: Class, tmp_path: Path, line: str
+):
     file = tmp_path / "class.key"
     group.save(file)
     browser = Browser(board.application(file), "trainer:8000")

@@ -82,7 +82,7 @@ def test_audit_checkpoint_still_verifies_after_its_signing_certificate_expires(
 
 @pytest.mark.threat("T-55")
 @pytest.mark.parametrize("field", AuditStatement.__struct_fields__)
-def test_changing_any_byte_of_any_field_breaks_the_signature(
+def test_changing_any_byte_of_an_audit_checkpoint_field_invalidates_the_signature(
     authority: ClusterAuthority, field: str
 ) -> None:
     file = json.loads(sign_statement(authority, authority.issue(Kind.MANAGER, "m1")))
@@ -116,7 +116,7 @@ def test_audit_checkpoint_signed_by_a_non_manager_is_refused(
 
 
 @pytest.mark.threat("T-55")
-def test_audit_checkpoint_is_refused_unless_signed_by_the_manager_and_cluster_named_in_it(
+def test_audit_checkpoint_signed_by_the_wrong_manager_or_cluster_is_refused(
     authority: ClusterAuthority,
 ) -> None:
     other = ClusterAuthority()

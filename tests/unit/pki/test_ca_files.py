@@ -93,7 +93,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("form", [*RIGHT, *WRONG])
-def test_ca_file_in_any_format_verifies_only_server_certificates_that_its_cas_issued(
+def test_server_is_trusted_only_if_its_ca_is_in_the_ca_file_whatever_the_file_format(
     certificates, tmp_path, form
 ):
     authorities = read_authorities(run_script((RIGHT | WRONG)[form], certificates), "file")

@@ -64,7 +64,7 @@ def test_p384_and_rsa_keys_are_refused(
         csr.key_from_pem(pem)
 
 
-def test_large_request_is_refused_before_it_is_parsed() -> None:
+def test_oversized_csr_is_refused_before_parsing() -> None:
     with pytest.raises(PayloadTooLarge):
         csr.check_csr(bytes(csr.CSR_LIMIT + 1))
 
@@ -90,7 +90,7 @@ def test_csrs_for_the_same_key_have_the_same_public_key_digest() -> None:
     assert digests != {csr.public_key_digest(csr.new_key().public_key())}
 
 
-def test_rejoin_signature_verifies_only_for_the_signed_csr_and_the_previous_node_key() -> None:
+def test_request_to_rejoin_the_cluster_must_be_signed_with_the_previous_key_of_the_node() -> None:
     old, new = csr.new_key(), csr.new_key()
     request = csr.make_csr(new)
     signature = csr.sign_return_request(old, request)
@@ -103,7 +103,7 @@ def test_rejoin_signature_verifies_only_for_the_signed_csr_and_the_previous_node
         csr.verify_return_request(old.public_key(), request, b"")
 
 
-def test_plain_signature_over_a_csr_is_not_accepted_as_a_rejoin_request() -> None:
+def test_signature_made_for_another_purpose_cannot_be_used_to_rejoin_the_cluster() -> None:
     """A node whose certificate expired rejoins by signing a CSR with its old key. A signature made
     for another purpose must not be usable for that.
     """

@@ -65,7 +65,7 @@ def test_plaintext_appears_in_neither_wire_message_nor_repr(suite: EnvelopeSuite
 
 
 @each_suite
-def test_value_does_not_decrypt_for_other_node_process_or_session(suite: EnvelopeSuite) -> None:
+def test_encrypted_secret_decrypts_only_for_the_intended_node_and_session(suite: EnvelopeSuite):
     keys = generate_keys(suite)
     value = staged(seal_values(keys), suite, SESSION)[FIRST]
     assert decrypt_value(keys, value) == CANARY
@@ -129,7 +129,9 @@ class NoMlkem:
     from_public_bytes = staticmethod(lambda _data: NoMlkem.generate())
 
 
-def test_either_end_without_ml_kem_falls_back_to_x25519(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encryption_falls_back_to_x25519_if_the_manager_or_node_lacks_ml_kem(
+    monkeypatch: pytest.MonkeyPatch,
+):
     both_suites = NodeKeys.generate(NODE)
     monkeypatch.setattr(node_envelope, "MLKEM768PrivateKey", NoMlkem)
     classical = NodeKeys.generate(NODE)
@@ -196,7 +198,7 @@ def test_encrypted_message_keeps_the_wire_format_of_earlier_releases() -> None:
     assert cipher.decrypt((1).to_bytes(12), message.values[1].sealed, associated) == OTHER
 
 
-def test_cached_message_key_is_not_reused_for_other_message_or_session() -> None:
+def test_cached_decryption_key_applies_only_to_its_own_message_and_session() -> None:
     keys = generate_keys(EnvelopeSuite.X25519)
     first, other = (
         staged(seal_values(keys), EnvelopeSuite.X25519, SESSION)[FIRST] for _ in range(2)

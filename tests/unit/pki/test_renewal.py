@@ -17,12 +17,12 @@ def test_certificate_is_renewed_between_50_and_80_percent_of_its_lifetime(
     assert renew_at(START, START + DAY, draw) == START + timedelta(hours=hours)
 
 
-def test_grace_period_lasts_seven_days_from_certificate_expiry() -> None:
+def test_node_may_rejoin_for_seven_days_after_its_certificate_expires() -> None:
     assert may_return(START, [], START + 7 * DAY)
     assert not may_return(START, [], START + 7 * DAY + timedelta(seconds=1))
 
 
-def test_rejoin_grace_period_starts_after_an_outage_if_the_certificate_expired_during_it() -> None:
+def test_node_gets_more_time_to_rejoin_if_its_certificate_expired_during_a_cluster_outage() -> None:
     """A node may rejoin only for a limited time after its certificate expires. If that time ran
     while the whole cluster was switched off for weeks, no node could reconnect without an
     operator's help.
@@ -38,11 +38,11 @@ def test_rejoin_grace_period_starts_after_an_outage_if_the_certificate_expired_d
     [(START - 9 * DAY, START - DAY), (START + DAY, START + 30 * DAY)],
     ids=["before", "after"],
 )
-def test_outage_does_not_extend_the_grace_period_unless_the_certificate_expired_during_it(
+def test_node_gets_no_more_time_to_rejoin_if_its_certificate_expired_outside_an_outage(
     outage: tuple[datetime, datetime],
 ) -> None:
     assert return_deadline(START, [outage]) == START + 7 * DAY
 
 
-def test_grace_period_is_configurable() -> None:
+def test_time_limit_for_rejoining_with_an_expired_certificate_is_configurable() -> None:
     assert not may_return(START, [], START + DAY, grace=timedelta(hours=1))

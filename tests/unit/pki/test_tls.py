@@ -166,7 +166,9 @@ def test_certificate_without_client_auth_usage_is_unauthenticated(cluster: Clust
         tls.caller_from_der(cluster.forge([NODE], uses=[SERVER]).der)
 
 
-def test_ca_or_malformed_certificate_is_unauthenticated(cluster: ClusterAuthority) -> None:
+def test_caller_cannot_authenticate_with_a_ca_certificate_or_a_malformed_certificate(
+    cluster: ClusterAuthority,
+):
     with pytest.raises(Unauthenticated):
         tls.caller_from_der(cluster.forge([NODE], is_authority=True).der)
     with pytest.raises(Unauthenticated):
@@ -205,7 +207,7 @@ def test_reloaded_context_trusts_new_ca_and_rejects_old_ca(cluster: ClusterAutho
 
 
 @pytest.mark.parametrize("who", ["expired", "foreign", "node", "lenient"])
-def test_tls_reload_is_refused_if_the_certificate_is_invalid_or_clients_go_unverified(
+def test_server_keeps_its_tls_configuration_if_the_replacement_is_invalid_or_insecure(
     cluster: ClusterAuthority, who: str
 ) -> None:
     past = ManualClock(Clock().now() - timedelta(hours=2))
@@ -249,7 +251,7 @@ def test_every_tls_context_sets_x509_strict_and_disables_tickets_and_compression
         assert ssl.VERIFY_X509_STRICT in context.verify_flags
 
 
-def test_memory_that_held_a_key_is_overwritten(
+def test_temporary_copy_of_the_tls_private_key_is_zeroed_after_loading(
     cluster: ClusterAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     manager, descriptor = cluster.issue(Kind.MANAGER), create_memory_file("test")

@@ -12,7 +12,7 @@ RANDOM = "abcdefghij234567abcdefghij"
 GUESSES = [SecretBytes(word) for word in (b"secret", b"hunter2", b"letmein")]
 
 
-def test_hash_in_a_request_id_depends_on_the_secret_value_secret_name_and_hash_key() -> None:
+def test_import_request_id_depends_on_the_secret_name_the_value_and_the_hashing_key() -> None:
     sent = marked(RANDOM, KEY, "db", GUESSES[1])
     assert is_id(sent)
     assert marked(sent, KEY, "db", GUESSES[1]) == sent
@@ -21,7 +21,7 @@ def test_hash_in_a_request_id_depends_on_the_secret_value_secret_name_and_hash_k
     assert marked(sent, OTHER, "db", GUESSES[1]) != sent
 
 
-def test_value_hash_in_a_request_id_from_release_0_2_0_is_still_recognised() -> None:
+def test_import_request_id_is_computed_as_in_release_0_2_0() -> None:
     released = "abcdefghij7xmffos3z4aol3m6"
     assert marked(released, KEY, "db", GUESSES[1]) == released
 

@@ -357,7 +357,7 @@ def test_connection_lost_after_authenticated_post_raises_outcome_unknown(cluster
             request([running.endpoint], "POST", "/", context=client)
 
 
-def test_status_413_is_received_while_large_body_is_still_being_sent(cluster: ClusterAuthority):
+def test_client_returns_a_413_response_that_arrives_during_the_upload(cluster: ClusterAuthority):
     """A server may refuse an oversized request and close the connection while the client is still
     sending. The client must return that response instead of a connection error.
     """

@@ -85,7 +85,7 @@ def test_malformed_revision_is_refused(text: str) -> None:
         Revision.parse(text)
 
 
-def test_restored_store_supersedes_another_store_only_if_its_restore_counter_is_higher() -> None:
+def test_store_from_a_later_restore_supersedes_a_store_from_an_earlier_restore() -> None:
     """Each restore gives the store a higher counter and a new id. Equal counters with different ids
     mean diverged histories, so neither supersedes the other.
     """

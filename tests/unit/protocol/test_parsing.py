@@ -27,7 +27,7 @@ def in_tokyo(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         *(("1h30m", 5400), ("1d2h3m4s5ms", 93_784.005), ("0s", 0)),
     ],
 )
-def test_duration_is_a_number_or_a_sum_of_units(text: str, seconds: float) -> None:
+def test_duration_text_is_parsed_into_seconds(text: str, seconds: float) -> None:
     assert duration_s(text) == seconds
 
 

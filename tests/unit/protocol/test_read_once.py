@@ -6,7 +6,9 @@ from strongroom.cluster.protocol.read_once import add_read_once_warning
 
 
 @pytest.mark.parametrize(("label", "expected"), [("key", {"read_once": "key"}), ("password", {})])
-def test_rotation_hook_suppresses_the_read_once_warning_only_for_a_password(label, expected):
+def test_warning_that_an_app_reads_a_password_only_once_is_omitted_with_a_rotation_hook(
+    label, expected
+):
     response = {}
     add_read_once_warning(response, {"read-once": label}, "db")
     assert response == expected

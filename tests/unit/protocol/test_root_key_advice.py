@@ -6,7 +6,7 @@ The advice must not suggest starting or removing a manager that is running.
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 
 
-def test_advice_for_a_manager_without_the_new_root_key_depends_on_whether_it_is_running() -> None:
+def test_root_key_rotation_advice_differs_for_running_and_stopped_managers() -> None:
     only = advise_on_root_key(["m1"], {"m1"})
     assert "disk space" in only
     assert "manager rm" not in only

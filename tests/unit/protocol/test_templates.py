@@ -86,7 +86,7 @@ def test_unsupported_template_directive_is_refused_with_line_number_and_syntax_h
         b"- " + YAML + b"\n- {a: " + YAML + b", b: [" + YAML + b"]}",
     ],
 )
-def test_shell_json_and_yaml_escaping_is_accepted_where_the_syntax_expects_a_value(text: bytes):
+def test_template_may_insert_a_secret_where_shell_json_or_yaml_quoting_is_safe(text: bytes):
     assert len(list_inserts(text)) == text.count(b"{{")
 
 
@@ -108,7 +108,7 @@ def test_shell_json_and_yaml_escaping_is_accepted_where_the_syntax_expects_a_val
         b"\na: " + YAML + YAML,
     ],
 )
-def test_shell_json_and_yaml_escaping_is_refused_where_injection_is_possible(text: bytes) -> None:
+def test_template_that_would_allow_shell_json_or_yaml_injection_is_refused(text: bytes) -> None:
     with pytest.raises(InvalidRequest, match=r"line 2: .*writes the value with quotes"):
         parse(text)
 
@@ -133,7 +133,9 @@ def build_template(escape: str, text: str) -> bytes:
         ("toml", "# it's\na = '''it's\n'''\nb = @ # c\nc = [\n  @,\n  {d=@}]"),
     ],
 )
-def test_escape_format_is_accepted_where_the_file_syntax_expects_a_value(escape: str, text: str):
+def test_template_may_insert_an_escaped_secret_where_the_file_syntax_expects_a_value(
+    escape: str, text: str
+):
     assert len(list_inserts(build_template(escape, text))) == text.count("@")
 
 
@@ -151,12 +153,14 @@ MISPLACED = {
 @pytest.mark.parametrize(
     ("escape", "text"), [(escape, text) for escape, texts in MISPLACED.items() for text in texts]
 )
-def test_escape_format_is_refused_where_value_would_be_misparsed(escape: str, text: str) -> None:
+def test_template_is_refused_if_an_escaped_secret_would_be_misparsed_at_its_position(
+    escape: str, text: str
+):
     with pytest.raises(InvalidRequest, match=f"line 2: `{escape}` "):
         parse(build_template(escape, text))
 
 
-def test_escape_formats_newer_than_release_0_2_0_need_an_agent_that_announces_support() -> None:
+def test_template_filters_added_after_release_0_2_0_require_agent_support() -> None:
     released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
     words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
     words += ['field "a"', "base64", "base64-decode"]

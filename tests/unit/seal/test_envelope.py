@@ -74,7 +74,7 @@ def test_sealed_size_predicts_the_length_of_a_sealed_record(
     assert len(sealed) == sealed_size(size)
 
 
-def test_associated_data_of_a_record_matches_aead_frame(
+def test_record_encryption_builds_the_same_associated_data_as_the_general_encoder(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     """For speed, record encryption builds its AEAD associated data itself instead of calling the

@@ -58,7 +58,9 @@ def test_storage_keys_do_not_reveal_record_names(keyring: Keyring) -> None:
     assert b"audit" not in keyring.stream_key("audit", 1)
 
 
-def test_storage_keys_depend_on_the_keyrings_index_key(keyring: Keyring, entropy: SeededEntropy):
+def test_same_record_gets_different_storage_keys_under_different_keyrings(
+    keyring: Keyring, entropy: SeededEntropy
+):
     other = new_keyring(entropy)
     assert keyring.engine_key("secret", "one") != other.engine_key("secret", "one")
 
@@ -71,12 +73,12 @@ def test_storage_keys_of_sequential_records_sort_by_sequence_number(keyring: Key
     assert {len(key) for key in keys} == {STREAM_KEY_SIZE}
 
 
-def test_stream_and_record_type_with_the_same_name_get_different_storage_prefixes(keyring: Keyring):
+def test_log_stream_and_record_type_of_the_same_name_do_not_collide_in_storage(keyring: Keyring):
     assert keyring.stream_prefix("audit") != keyring.kind_prefix("audit")
 
 
 @pytest.mark.parametrize("sequence", [-1, MAX_SEQUENCE + 1])
-def test_sequence_out_of_range_raises_invariant_violation(keyring: Keyring, sequence: int) -> None:
+def test_out_of_range_audit_sequence_number_is_refused(keyring: Keyring, sequence: int) -> None:
     with pytest.raises(InvariantViolation):
         keyring.stream_key("audit", sequence)
 
@@ -233,11 +235,11 @@ def test_key_epoch_numbers_start_at_1_and_fit_in_32_bits(keyring: Keyring, entro
         last.with_new_epoch(entropy)
 
 
-def test_storage_key_of_a_stream_accepts_the_largest_64_bit_sequence_number(keyring: Keyring):
+def test_audit_sequence_number_may_be_the_largest_64_bit_integer(keyring: Keyring):
     assert keyring.stream_key("audit", 2**64 - 1).endswith(8 * b"\xff")
 
 
-def test_keyring_copied_with_a_new_index_key_does_not_reuse_cached_storage_prefixes(
+def test_storage_prefixes_change_when_the_key_that_hashes_record_names_changes(
     keyring: Keyring,
 ):
     twin = replace(keyring)
@@ -247,7 +249,7 @@ def test_keyring_copied_with_a_new_index_key_does_not_reuse_cached_storage_prefi
     assert twin == keyring
 
 
-def test_secret_digest_ignores_a_trailing_newline_and_depends_on_value_and_key(keyring: Keyring):
+def test_hash_of_a_secret_value_ignores_a_trailing_newline(keyring: Keyring):
     digest = keyring.value_digest(SecretBytes(b"value"))
     assert keyring.value_digest(SecretBytes(b"value\r\n")) == digest
     assert keyring.value_digest(SecretBytes(b"value ")) != digest

@@ -73,7 +73,7 @@ def test_nonce_has_a_random_part(entropy: SeededEntropy) -> None:
     assert len(counts) == 100
 
 
-def test_salt_is_used_for_a_limited_number_of_records_of_one_kind(
+def test_encryption_salt_is_replaced_after_a_fixed_number_of_records(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     salts = [seal_sample(keyring, entropy)[SALT] for _ in range(aead.SEALS_PER_SALT + 1)]
@@ -142,7 +142,7 @@ def test_key_cache_is_bounded_and_ignores_failed_decryptions(
             assert len(keyring.record_keys._openers) <= 4
 
 
-def test_record_with_a_legacy_random_nonce_decrypts_without_caching_its_derived_key(
+def test_decryption_key_is_not_cached_for_a_record_encrypted_by_release_0_1_0(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     """Release 0.1.0 encrypted each record with its own derived key and a random nonce, so caching

@@ -217,7 +217,7 @@ def test_key_returned_by_opening_a_seal_file_can_rewrite_that_file(
     assert open_seal_file(path, unlock_key)[0] == joined
 
 
-def test_first_advice_after_a_wrong_unlock_key_needs_no_unlocked_manager(
+def test_error_for_a_wrong_unlock_key_gives_advice_that_works_on_a_locked_cluster(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     """After a power loss every manager is locked, so the command that lists unlock keys cannot
@@ -423,7 +423,7 @@ def test_data_encrypted_with_an_unlock_key_does_not_decrypt_with_other_associate
         seal_beside(seal_key.for_keys([unlock_key.half], entropy), b"info", secret, b"", entropy)
 
 
-def test_switching_to_the_new_root_key_removes_the_old_one_from_the_seal_file_contents() -> None:
+def test_finishing_a_root_key_rotation_discards_the_old_root_key() -> None:
     assert CONTENTS.with_root_key(CONTENTS.root_key) == CONTENTS
     after = CONTENTS.with_root_key(CONTENTS.next_root_key)
     assert after.root_key == CONTENTS.next_root_key

@@ -41,7 +41,7 @@ def test_intact_audit_chain_verifies() -> None:
     assert records[1].previous == sha256(encode(records[0])).digest()
 
 
-def test_trimmed_audit_chain_verifies_only_with_its_matching_checkpoint() -> None:
+def test_audit_log_with_pruned_records_verifies_only_with_the_hash_of_the_pruned_part() -> None:
     records = build_chain(5)
     head = START.after(records[0]).after(records[1])
     verify_chain(records[2:], checkpoint=head)

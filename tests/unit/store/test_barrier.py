@@ -77,9 +77,10 @@ async def test_read_barrier_needs_no_quorum_read_right_after_a_commit(lab: Store
     assert engine.barriers == 0
 
 
-async def test_read_barrier_after_a_local_commit_shows_earlier_writes_of_other_managers(
+async def test_consistent_read_sees_earlier_changes_by_other_managers(
     lab: StoreFixture,
 ) -> None:
+    """This manager has just committed a change itself, so it may skip the quorum read."""
     _, store = await open_counting_store(lab)
     other = await lab.open("m2", "b2")
     for number in range(10):
@@ -90,7 +91,7 @@ async def test_read_barrier_after_a_local_commit_shows_earlier_writes_of_other_m
         assert store.view.nodes.get(f"theirs-{number}") is not None
 
 
-async def test_read_barrier_queries_the_quorum_if_the_last_commit_predates_the_request(
+async def test_consistent_read_queries_the_quorum_if_nothing_was_committed_during_the_request(
     lab: StoreFixture,
 ) -> None:
     engine, store = await open_counting_store(lab)
@@ -102,7 +103,9 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_predates_the_r
     assert engine.barriers == 1
 
 
-async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab: StoreFixture):
+async def test_consistent_read_queries_the_quorum_if_the_manager_has_not_committed_recently(
+    lab: StoreFixture,
+):
     """A manager skips the quorum read if it has just committed a write, which proves that its data
     is current. An older commit proves nothing: the manager may have been suspended since, and
     missed other managers' writes.
@@ -116,7 +119,7 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_is_too_old(lab
 
 
 @pytest.mark.parametrize(("waited_s", "barriers"), [(FRESH_S, 1), (FRESH_S / 2, 0)])
-async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_slow_to_reach_memory(
+async def test_consistent_read_queries_the_quorum_after_a_long_wait_for_the_in_memory_cache(
     lab: StoreFixture, waited_s: float, barriers: int
 ) -> None:
     """A manager skips the quorum read if a recent commit proves that its in-memory data is current.
@@ -136,16 +139,17 @@ async def test_read_barrier_queries_the_quorum_if_the_last_commit_was_slow_to_re
     assert engine.barriers == barriers
 
 
-async def test_read_barrier_queries_the_quorum_if_not_told_when_the_request_began(
+async def test_consistent_read_queries_the_quorum_by_default(
     lab: StoreFixture,
 ):
+    """The query can be skipped only if the caller says when its request began."""
     engine, store = await open_counting_store(lab)
     await create_node(store, "n1")
     await store.barrier()
     assert engine.barriers == 1
 
 
-async def test_read_barriers_requested_during_or_just_after_a_quorum_read_share_the_next_read(
+async def test_consistent_reads_that_arrive_close_together_share_one_quorum_query(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(barrier, "REST_S", 0.2)

@@ -69,7 +69,7 @@ async def test_write_that_touches_an_already_written_key_starts_a_new_batch() ->
     ) == [[0], [1]]
 
 
-async def test_write_that_only_checks_a_key_shares_a_batch_with_a_later_write_to_that_key() -> None:
+async def test_transaction_that_reads_a_key_can_be_batched_with_a_later_change_to_that_key():
     reader = build_pending(puts=(b"b",), compares=(Unchanged(b"a", 1),))
     assert split_into_batches(
         reader, build_pending(puts=(b"a",), compares=(Unchanged(b"a", 1),))
@@ -100,7 +100,7 @@ async def test_cancelled_write_is_dropped_from_the_queue() -> None:
     assert not queue
 
 
-async def test_retried_write_reuses_its_ciphertext_until_the_keyring_changes() -> None:
+async def test_retried_transaction_is_encrypted_again_only_if_the_encryption_key_changed() -> None:
     write = build_pending(puts=(b"a",))
     first = write.seal_operations(KEYRING, ENTROPY)
     assert write.seal_operations(KEYRING, ENTROPY) == first

@@ -120,9 +120,10 @@ async def test_unconfirmed_write_raises_outcome_unknown_and_keeps_the_audit_chai
     assert ("n1" in store.view.nodes) is applied
 
 
-async def test_new_writes_use_another_audit_chain_while_an_earlier_write_is_unconfirmed(
+async def test_transaction_with_an_unknown_outcome_does_not_block_later_transactions(
     lab: StoreFixture,
 ) -> None:
+    """The later transactions append their audit records to a separate hash chain."""
     engine, store = await open_unreliable_store(lab)
     engine.drop_next, engine.cancels_to_lose = 1, 1_000_000
     with pytest.raises(OutcomeUnknown):
@@ -172,7 +173,7 @@ async def queue_behind_slow_commit(
     return store, queued[0]
 
 
-async def test_write_queued_behind_a_large_batch_waits_for_more_writes_to_share_its_commit(
+async def test_under_heavy_load_a_commit_is_delayed_to_batch_more_changes(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
@@ -189,7 +190,7 @@ async def test_write_queued_behind_a_large_batch_is_sent_even_if_no_more_writes_
     assert store.view.nodes.get("queued") is not None
 
 
-async def test_queued_write_is_not_delayed_after_a_small_batch(
+async def test_under_light_load_a_commit_is_not_delayed_for_batching(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
@@ -255,7 +256,7 @@ async def test_cancelled_writes_do_not_affect_other_writes(
     )
 
 
-async def test_second_writer_of_the_same_audit_chain_is_refused(lab: StoreFixture) -> None:
+async def test_two_store_instances_cannot_append_to_the_same_audit_hash_chain(lab: StoreFixture):
     first = await lab.open("m1", "same")
     impostor = await lab.open("m1", "same")
     await asyncio.gather(*(first.commit(build_write(f"n{number}")) for number in range(80)))

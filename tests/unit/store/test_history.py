@@ -23,7 +23,7 @@ def build_history(kind: Kind, *states: tuple[int, bytes]) -> History:
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_record_with_a_higher_generation_number_is_accepted(kind: Kind) -> None:
+def test_rollback_detection_accepts_a_record_whose_version_number_increased(kind: Kind) -> None:
     assert build_history(kind, (1, b"a"), (2, b"b")).admit(kind, KEY, 3, b"c") is None
 
 
@@ -41,11 +41,11 @@ def test_record_with_a_lower_generation_number_is_reported_as_a_rollback(kind: K
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_record_with_the_same_generation_number_but_different_content_is_rejected(kind: Kind):
+def test_rollback_detection_rejects_changed_content_with_an_unchanged_version_number(kind: Kind):
     assert build_history(kind, (1, b"a")).admit(kind, KEY, 1, b"b") is not None
 
 
-def test_rejected_record_version_is_not_added_to_the_history() -> None:
+def test_rejecting_an_outdated_record_version_leaves_the_current_version_valid() -> None:
     seen = build_history(Kind.NODE, (5, b"a"))
     assert seen.admit(Kind.NODE, KEY, 4, b"b") is not None
     assert seen.admit(Kind.NODE, KEY, 5, b"a") is None
@@ -59,7 +59,9 @@ def test_removed_record_with_a_single_use_id_cannot_reappear(kind: Kind) -> None
 
 
 @pytest.mark.parametrize("kind", sorted(RETURNING))
-def test_removed_record_with_a_reusable_id_may_return_with_a_higher_generation_number(kind: Kind):
+def test_deleted_record_with_a_reusable_id_can_be_recreated_with_a_higher_version_number(
+    kind: Kind,
+):
     seen = build_history(kind, (1, b"a"), (7, b"b"))
     seen.remove(KEY)
     assert seen.floor(KEY) == 7
@@ -93,14 +95,17 @@ def test_recreated_record_is_accepted_only_if_its_type_allows_reusing_ids() -> N
     )
 
 
-def test_record_with_too_many_versions_to_track_cannot_be_recreated_at_an_old_generation() -> None:
+def test_frequently_changed_record_cannot_be_recreated_with_an_old_version_number() -> None:
+    """The record had more versions than rollback detection can remember individually."""
     states = [(number, b"%d" % number) for number in range(100, 100 + history.MAX_SEALS)]
     seen = build_history(Kind.NAME, *states)
     seen.remove(KEY)
     assert seen.admit(Kind.NAME, KEY, 100, b"new") is not None
 
 
-def test_rollback_detection_forgets_the_oldest_removed_records(monkeypatch: pytest.MonkeyPatch):
+def test_rollback_detection_remembers_only_a_limited_number_of_deleted_records(
+    monkeypatch: pytest.MonkeyPatch,
+):
     monkeypatch.setattr(history, "MAX_REMOVED", 2)
     seen = History()
     for key in (b"1", b"2", b"3"):

@@ -79,7 +79,7 @@ def test_rollout_can_keep_different_tasks_on_different_old_versions() -> None:
     assert list_held_versions(build_rotation(targets=targets)) == [3, 1, 1]
 
 
-def test_no_task_is_kept_on_an_old_version_if_a_rollout_is_over_reverting_or_not_staged() -> None:
+def test_only_a_staged_rollout_in_progress_keeps_tasks_on_the_previous_secret_version() -> None:
     assert (
         list_held_versions(build_rotation(finished_at=9.0, state=RolloutState.FINISHED))
         == [None] * 3
@@ -88,7 +88,7 @@ def test_no_task_is_kept_on_an_old_version_if_a_rollout_is_over_reverting_or_not
     assert list_held_versions(build_rotation(policy=None)) == [None] * 3
 
 
-def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
+def test_ending_a_superseded_rollout_does_not_end_its_successor() -> None:
     """One transaction can end a rollout and start the next. The in-memory index of rollouts may see
     these changes in either order, and must keep the new rollout in both cases.
     """
@@ -124,7 +124,7 @@ def build_reference(secret_id: SecretId) -> SecretReference:
     return SecretReference(secret_id=secret_id, source="db", target="db")
 
 
-def test_old_uid_and_secrets_of_a_service_count_as_in_use_while_its_update_rolls_out() -> None:
+def test_previous_secrets_of_a_service_count_as_in_use_during_a_rolling_update() -> None:
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     found = holds.spec(build_task(TWO))
     assert found is not None
@@ -135,7 +135,7 @@ def test_old_uid_and_secrets_of_a_service_count_as_in_use_while_its_update_rolls
     assert holds.services_holding(SecretId("other")) == frozenset()
 
 
-def test_only_the_newest_unfinished_rollout_of_a_service_keeps_old_secrets_in_use() -> None:
+def test_finished_or_superseded_service_update_no_longer_keeps_old_secrets_in_use() -> None:
     other = SecretId("other")
     holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
     newer = build_update("newer", references=(build_reference(other),))
@@ -159,7 +159,7 @@ class CountedReferences(tuple[SecretReference, ...]):
         return super().__iter__()
 
 
-def test_checking_whether_a_rollout_still_needs_a_secret_scans_no_service_specs() -> None:
+def test_finding_secrets_in_use_by_rollouts_does_not_scan_service_definitions() -> None:
     """Listing secrets checks, for each secret, whether a service in mid-update still uses it. If
     each check searched those services' old settings, the listing would be slow while many updates
     run.
@@ -172,7 +172,7 @@ def test_checking_whether_a_rollout_still_needs_a_secret_scans_no_service_specs(
     assert CountedReferences.looks == 0
 
 
-def test_rollout_progress_marks_a_node_as_changed_only_if_it_starts_or_stops_waiting() -> None:
+def test_rollout_step_affects_only_nodes_that_start_or_stop_waiting_for_their_turn() -> None:
     before = build_rotation()
     released = tuple(msgspec.structs.replace(t, released_at=6.0) for t in before.targets)
     assert nodes_moved(before, build_rotation(targets=released)) == (frozenset({TWO}), False)

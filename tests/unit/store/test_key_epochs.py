@@ -179,7 +179,7 @@ async def test_rolled_back_keyring_is_reported_as_a_fault(lab: StoreFixture) -> 
     assert store.keyring.current == 2
 
 
-async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(
+async def test_locked_manager_cannot_rotate_the_store_encryption_key(
     lab: StoreFixture,
 ) -> None:
     lab.root_key, root_key = None, lab.root_key  # type: ignore[assignment]  # opened without it
@@ -189,7 +189,7 @@ async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(
         await rotate_key(lab, store)
 
 
-async def test_number_of_table_scans_during_reencryption_is_independent_of_batch_size(
+async def test_reencryption_does_not_rescan_the_records_for_every_batch(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open()

@@ -35,7 +35,7 @@ class QuorumlessEngine:
 
 
 @pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30)])
-def test_manager_waits_longer_to_declare_the_quorum_lost_if_it_knows_a_leader(leader, after_s):
+def test_quorum_timeout_is_longer_while_the_storage_engine_still_reports_a_leader(leader, after_s):
     async def measure() -> float:
         state, loop = Majority(), asyncio.get_running_loop()
         began_s = loop.time()
@@ -81,7 +81,7 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreFix
 
 
 @pytest.mark.parametrize("active", [1, 2, 3])
-async def test_manager_asked_to_yield_fails_queued_writes_only_if_the_others_form_a_majority(
+async def test_manager_gives_up_queued_changes_only_if_its_peers_can_form_a_majority_alone(
     lab: StoreFixture, active
 ) -> None:
     store = await lab.open("m1")

@@ -115,7 +115,9 @@ async def test_copied_store_has_the_same_records_and_valid_audit_chains(
 
 
 @pytest.mark.threat("T-51")
-async def test_original_and_copy_cannot_decrypt_each_others_records(migration: Migration) -> None:
+async def test_original_and_migrated_stores_cannot_decrypt_each_others_records(
+    migration: Migration,
+):
     await migration.run()
     key = migration.lab.key(Kind.NODE, "n0")
     old, new = await migration.lab.engine.read(key), await migration.target.read(key)
@@ -127,7 +129,7 @@ async def test_original_and_copy_cannot_decrypt_each_others_records(migration: M
             open_record(keyring, kind="node", engine_key=key, sealed=sealed)
 
 
-async def test_copy_keeps_the_commit_order_of_audit_records_across_chains(
+async def test_store_migration_preserves_the_order_of_audit_records(
     migration: Migration,
 ) -> None:
     other = await migration.lab.open("m2")
@@ -149,7 +151,7 @@ async def test_copy_keeps_the_commit_order_of_audit_records_across_chains(
     assert len(orders[0]) > 120
 
 
-async def test_comparison_detects_a_missing_or_altered_record_in_the_copy(
+async def test_verifying_a_migrated_store_detects_a_missing_or_altered_record(
     migration: Migration,
 ) -> None:
     copy = migration.build_copy()
@@ -178,7 +180,7 @@ async def test_migration_does_not_overwrite_a_destination_that_already_has_a_sto
         await migration.run()
 
 
-async def test_copy_fails_on_a_damaged_record(migration: Migration) -> None:
+async def test_store_migration_fails_on_a_damaged_record(migration: Migration) -> None:
     key = migration.lab.key(Kind.NODE, "n3")
     sealed = bytearray((await migration.lab.entry(key)).value)
     sealed[-1] ^= 1

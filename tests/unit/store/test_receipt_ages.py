@@ -71,7 +71,7 @@ def predict_orphan_times(view: View, now_s: float) -> dict[str, float | None]:
     return after
 
 
-def test_indexed_cleanup_of_delivery_receipts_matches_a_full_scan(seed: int) -> None:
+def test_index_finds_the_same_obsolete_delivery_records_as_a_full_scan(seed: int) -> None:
     draw, view, now_s = random.Random(seed), View(str.encode), 0.0
     keys = [(name, number) for name in SOURCES for number in range(4)]
     for turn in range(1_000):
@@ -93,7 +93,7 @@ def test_indexed_cleanup_of_delivery_receipts_matches_a_full_scan(seed: int) -> 
                 assert get_orphan_times(view) == expected
 
 
-def test_cleanup_rereads_only_those_delivery_records_that_may_have_become_obsolete(
+def test_search_for_obsolete_delivery_records_skips_secrets_that_have_not_changed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     view = View(str.encode)

@@ -45,7 +45,7 @@ def test_field_added_in_store_format_3_is_refused_in_every_older_format(older: i
     check_writable(Kind.NODE, plaintext, FORMAT_3, NEW)
 
 
-def test_record_without_new_fields_is_writable_in_store_format_1() -> None:
+def test_store_format_1_accepts_a_record_that_uses_no_fields_of_later_formats() -> None:
     check_writable(Kind.NODE, encode(build_node_record("n1")), FIRST_FORMAT, NEW)
 
 

@@ -16,7 +16,7 @@ def list_repeated_strings(record: DeliveryRecord) -> tuple[str, ...]:
     return (*own, node.id, node.name, version.secret_id, version.name)
 
 
-def test_decoded_delivery_records_intern_their_names_and_ids() -> None:
+def test_decoded_delivery_records_share_identical_strings_in_memory() -> None:
     record = DeliveryRecord(
         id="delivery",
         service_id="service id",

@@ -45,7 +45,7 @@ def _declared_format(path: str) -> int:
     return max(numbers, default=GATED_BY_THEIR_WRITER.get(path, FIRST_FORMAT))
 
 
-def test_every_field_is_declared_for_the_format_that_introduced_it() -> None:
+def test_every_record_field_is_listed_under_the_store_format_that_introduced_it() -> None:
     wrong = [
         f"{declared.path} belongs in NEW_IN_{needed} (store/records/codec.py)"
         for declared in FIELDS

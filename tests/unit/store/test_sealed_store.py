@@ -85,7 +85,7 @@ async def test_committed_record_is_immediately_readable_from_memory(store: Seale
     assert store.view.nodes.get("n1") == Stored(build_node_record("n1"), 1, revision, 1)
 
 
-async def test_second_manager_sees_a_write_after_waiting_for_its_revision(
+async def test_record_created_by_one_manager_becomes_visible_to_another(
     lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -118,7 +118,7 @@ async def test_replacing_a_record_increments_its_generation_number(store: Sealed
     assert now.generation == stored.generation + 1
 
 
-async def test_replacing_an_outdated_record_fails_and_reports_the_revision_of_the_newer_write(
+async def test_replacing_a_record_fails_if_another_manager_changed_it_first(
     lab: StoreFixture,
 ):
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -418,7 +418,7 @@ async def test_store_keeps_its_records_when_the_database_is_reopened(
     assert len(again.view.audit_streams) == 2
 
 
-async def test_in_memory_records_are_reloaded_when_the_watch_falls_behind_a_compaction(
+async def test_manager_reloads_all_records_if_it_missed_changes_that_were_since_compacted(
     lab: StoreFixture,
 ):
     store, other = await lab.open("m1"), await lab.open("m2")
@@ -515,7 +515,9 @@ class LaggingEngine:
             yield batch
 
 
-async def test_manager_catches_up_to_the_store_revision_that_a_caller_has_seen(lab: StoreFixture):
+async def test_lagging_manager_catches_up_with_changes_that_the_client_has_already_seen(
+    lab: StoreFixture,
+):
     port = LaggingEngine(lab)
     first, behind = await lab.open("m1"), await lab.open("m2", engine=port)
     seen = first.revision(await first.commit(Write((Create(build_node_record("n1")),))))
@@ -534,14 +536,14 @@ async def test_manager_catches_up_to_the_store_revision_that_a_caller_has_seen(l
         (Revision(Incarnation(2, "later"), 1), "older incarnation"),
     ],
 )
-async def test_manager_raises_unavailable_if_it_cannot_reach_the_revision_a_caller_has_seen(
+async def test_manager_is_unavailable_if_it_cannot_catch_up_with_changes_the_client_has_seen(
     store: SealedStore, seen: Revision, why: str
 ) -> None:
     with pytest.raises(Unavailable, match=why):
         await store.catch_up(seen)
 
 
-async def test_commit_raises_outcome_unknown_if_it_never_reaches_the_in_memory_store_view(
+async def test_commit_outcome_is_unknown_if_the_change_does_not_reach_the_cache_in_time(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open(engine=LaggingEngine(lab))
@@ -552,7 +554,7 @@ async def test_commit_raises_outcome_unknown_if_it_never_reaches_the_in_memory_s
         await store.mark()
 
 
-async def test_update_retries_only_after_the_conflicting_write_is_visible_in_memory(
+async def test_conflicting_update_is_not_retried_on_outdated_data(
     lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     behind, decisions = await lab.open("m2", engine=LaggingEngine(lab)), []
@@ -570,7 +572,7 @@ async def test_update_with_zero_attempts_raises_invariant_violation(store: Seale
         await store.update(lambda _view: None, attempts=0)
 
 
-async def test_empty_write_is_skipped_but_audit_only_write_is_committed(
+async def test_transaction_without_changes_is_committed_only_if_it_has_an_audit_entry(
     store: SealedStore,
 ) -> None:
     before = store.view.revision
@@ -623,7 +625,7 @@ async def test_damaged_record_blocks_only_the_writes_that_depend_on_it(
     assert store.view.faults
 
 
-async def test_keyring_can_be_replaced_within_a_write_or_reencrypted_with_a_new_root_key(
+async def test_encryption_key_and_root_key_can_be_replaced_while_the_store_is_open(
     lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -676,7 +678,7 @@ async def test_closing_the_store_ends_its_background_tasks_and_pending_read_barr
     assert left == set()
 
 
-async def test_awaiting_store_failure_raises_the_exception_that_stopped_the_store(
+async def test_crash_of_a_store_background_task_is_raised_to_the_waiting_caller(
     lab: StoreFixture,
 ):
     class Broken(LaggingEngine):
@@ -689,7 +691,7 @@ async def test_awaiting_store_failure_raises_the_exception_that_stopped_the_stor
     assert stopped.group_contains(ZeroDivisionError)
 
 
-async def test_updates_run_one_at_a_time_only_after_they_conflict(store: SealedStore) -> None:
+async def test_updates_run_concurrently_unless_they_conflict(store: SealedStore) -> None:
     """Running all updates one at a time would delay unrelated ones, but retrying conflicting
     updates concurrently would make them conflict again.
     """

@@ -48,7 +48,7 @@ async def test_plaintext_cache_hits_only_if_storage_key_and_ciphertext_both_matc
     assert own.get_plaintext(b"c", first) is None
 
 
-async def test_modified_ciphertext_misses_the_plaintext_cache() -> None:
+async def test_cached_plaintext_is_not_returned_for_a_modified_ciphertext() -> None:
     own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     bytes_ = seal_put(write, 0)
@@ -60,13 +60,13 @@ async def test_modified_ciphertext_misses_the_plaintext_cache() -> None:
     assert own.get_plaintext(b"a", bytes_) == b"contenta", "the control"
 
 
-async def test_write_that_is_not_yet_encrypted_is_not_in_the_plaintext_cache() -> None:
+async def test_plaintext_cache_returns_nothing_for_a_record_that_is_not_yet_encrypted() -> None:
     own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     assert own.get_plaintext(b"a", b"") is None
 
 
-async def test_reencrypting_a_write_drops_its_old_ciphertext_from_the_cache() -> None:
+async def test_reencrypting_a_record_invalidates_the_cache_entry_for_the_old_ciphertext() -> None:
     own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     before = seal_put(write, 0)
@@ -74,7 +74,7 @@ async def test_reencrypting_a_write_drops_its_old_ciphertext_from_the_cache() ->
     assert own.get_plaintext(b"a", before) is None
 
 
-async def test_dropping_a_write_from_the_cache_keeps_a_later_write_to_the_same_key() -> None:
+async def test_dropping_an_old_record_version_from_the_cache_keeps_the_latest_version() -> None:
     own, first, second = OwnWrites(), build_pending(b"a"), build_pending(b"a", plaintext=b"later")
     own.expect(first)
     own.expect(second)
@@ -117,7 +117,9 @@ async def test_manager_does_not_decrypt_its_own_writes(
 
 
 @pytest.mark.parametrize("end", ["committed", "refused", "given up"])
-async def test_plaintext_cache_is_emptied_when_the_write_ends(store: SealedStore, end: str) -> None:
+async def test_cached_plaintext_is_discarded_when_a_commit_succeeds_fails_or_is_cancelled(
+    store: SealedStore, end: str
+):
     write = Write((Create(build_node_record("n1")),))
     if end == "refused":
         await store.commit(write)

@@ -109,7 +109,7 @@ def test_delivery_receipts_are_found_by_node_and_by_task(view: View) -> None:
     assert list_ids(view.receipts_of_task(ServiceId("a"), NodeId("n2"))) == ["s/1/n2/a"]
 
 
-def test_delivery_record_is_found_by_node_but_not_by_task_once_the_node_deletes_the_file(
+def test_delivery_stays_in_the_node_history_after_the_node_deletes_the_secret_file(
     view: View,
 ):
     put_records(view, msgspec.structs.replace(build_receipt("a", "n1"), dropped_at=1.0))
@@ -126,7 +126,7 @@ def test_delivery_is_pending_until_the_node_acknowledges_or_deletes_the_secret(v
     assert list_ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/c"]
 
 
-def test_service_is_found_by_any_secret_in_its_current_or_previous_spec(view: View) -> None:
+def test_lookup_of_services_by_secret_covers_current_and_previous_service_definitions(view: View):
     put_records(
         view,
         build_service("v1", "s1"),

@@ -233,7 +233,7 @@ def test_debian_mirror_is_read_from_apt_sources_ignoring_vendor_repositories(tmp
     "version",
     ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "3.8.0", "3.10.0", "4.5.6"],
 )
-def test_make_tools_selects_exactly_the_etcd_versions_that_managers_accept(tmp_path, version):
+def test_build_scripts_and_managers_agree_on_which_etcd_versions_are_supported(tmp_path, version):
     try:
         accept_version(tuple(map(int, version.split("."))))
     except Unavailable:

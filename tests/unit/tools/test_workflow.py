@@ -42,7 +42,7 @@ def test_pull_request_workflow_runs_ci_in_at_most_six_jobs_with_a_fixed_seed():
     assert PULL_REQUEST["env"]["SEED"]
 
 
-def test_nightly_workflow_runs_every_part_of_the_long_tests():
+def test_nightly_workflow_runs_every_group_of_long_running_tests():
     parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/long.mk").read_text(), re.MULTILINE)
     assert MATRIX["part"] == parts
 

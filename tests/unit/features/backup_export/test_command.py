@@ -208,7 +208,7 @@ def test_export_refuses_to_write_values_to_a_terminal_or_disk(
 
 
 @pytest.mark.control("T-130", without="cluster/features/backup_export/writing.py::_require_pipe")
-def test_export_would_write_a_secret_to_disk_if_it_did_not_require_a_pipe(
+def test_export_writes_a_secret_to_disk_when_the_check_for_piped_output_is_disabled(
     run: Run, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writing, "_require_pipe", lambda: None)

@@ -34,7 +34,7 @@ async def test_base_backup_is_retained_as_long_as_its_increments(lab: BackupLab)
     ]
 
 
-async def test_retention_keeps_daily_backups_despite_extra_backups_for_new_recovery_keys(
+async def test_backups_triggered_by_new_recovery_keys_do_not_displace_daily_backups(
     lab: BackupLab,
 ) -> None:
     schedule = build_schedule(lab, keep=2)

@@ -177,7 +177,7 @@ async def test_backup_upload_fails_if_its_command_times_out_does_not_exist_or_is
     assert len(logs[0]["output"]) == 2_000
 
 
-async def test_manager_without_the_backup_schedule_feature_refuses_backup_schedule_settings(
+async def test_backup_schedule_settings_are_refused_if_the_feature_is_not_loaded(
     lab: BackupLab,
 ):
     plain = lab.founded.config
@@ -188,7 +188,7 @@ async def test_manager_without_the_backup_schedule_feature_refuses_backup_schedu
         Features().check_settings(daily)
 
 
-async def test_backup_status_can_be_cleared_from_a_manager_record(lab: BackupLab) -> None:
+async def test_stored_result_of_the_last_scheduled_backup_can_be_cleared(lab: BackupLab) -> None:
     schedule = build_schedule(lab)
     await build_scheduler(lab, schedule).attempt(schedule)
     assert get_backup_status(lab) is not None

@@ -23,7 +23,9 @@ from tests.unit.cli.fixtures import build_client_context
         ("node inspect --context = 'prod' ", "node", "prod"),
     ],
 )
-def test_completion_derives_the_object_kind_and_context_from_the_command_line(line, kind, context):
+def test_tab_completion_infers_which_kind_of_object_to_list_from_the_typed_words(
+    line, kind, context
+):
     words = line.split(" ")
     assert find_wanted(words) == (kind, words[-1], context)
 
@@ -61,7 +63,7 @@ def test_completion_contacts_a_manager_only_for_arguments_that_name_existing_obj
         ("team ls --context = p", "prod"),
     ],
 )
-def test_completion_output_matches_how_the_shell_split_the_last_word(
+def test_tab_completion_works_however_the_shell_splits_the_typed_argument(
     authority, files, manager, run, words, printed
 ):
     files.save(build_client_context(authority, (manager.endpoint,), name="prod"))
@@ -72,7 +74,7 @@ def test_completion_output_matches_how_the_shell_split_the_last_word(
     assert done.err == ""
 
 
-def test_completion_prints_only_valid_names_from_the_cluster_chosen_by_the_context_flag(
+def test_tab_completion_lists_names_from_the_cluster_chosen_by_the_context_flag(
     authority, files, manager, second_manager, run
 ):
     used, named = manager, second_manager

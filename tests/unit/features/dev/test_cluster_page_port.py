@@ -13,5 +13,5 @@ def test_ui_on_the_containers_published_port_causes_no_warning(port: str) -> Non
 
 
 @pytest.mark.parametrize("port", ["800", "8001", "http"])
-def test_ui_port_other_than_the_published_port_causes_warning(port: str) -> None:
+def test_dev_warns_if_the_ui_listens_on_a_port_that_the_container_does_not_publish(port: str):
     assert "cannot reach" in describe_other_port(ADDRESS, {"STRONGROOM_UI_PORT": port})

@@ -30,7 +30,7 @@ def make_cluster(place, name):
 
 
 @pytest.mark.control("T-128", without="cluster/host/memory.py::is_tmpfs")
-def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
+def test_dev_cluster_avoids_an_xdg_runtime_dir_that_is_on_disk(monkeypatch):
     on_disk = Path("/var/tmp").resolve()
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(on_disk))
     assert on_disk not in find_memory_directories()
@@ -38,14 +38,14 @@ def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
     assert find_memory_directories()[0] == on_disk
 
 
-def test_unisolated_service_is_refused_a_secrets_directory_outside_tmpfs():
+def test_secrets_directory_must_be_on_tmpfs_even_without_service_isolation():
     path = Path(f"/var/tmp/sr-{os.getpid()}")
     with pytest.raises(MountRefused, match="not a tmpfs"):
         ServiceMount.create_unisolated(path, "web")
     path.rmdir()
 
 
-def test_world_writable_runtime_directory_is_not_used(place, monkeypatch):
+def test_dev_cluster_avoids_a_world_writable_xdg_runtime_dir(place, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(place))
     assert find_memory_directories()[0] == place
     place.chmod(0o777)
@@ -53,7 +53,9 @@ def test_world_writable_runtime_directory_is_not_used(place, monkeypatch):
 
 
 @pytest.mark.control("T-128", without="cluster/features/dev/directory.py::_is_own")
-def test_only_abandoned_clusters_of_this_user_are_removed(place, tmp_path, monkeypatch):
+def test_leftover_dev_cluster_is_deleted_only_if_stopped_and_owned_by_the_current_user(
+    place, tmp_path, monkeypatch
+):
     abandoned, running, unmarked = (make_cluster(place, name) for name in "abc")
     (unmarked / MARKER).unlink()
     elsewhere = make_cluster(tmp_path, "d")
@@ -75,7 +77,7 @@ def test_only_abandoned_clusters_of_this_user_are_removed(place, tmp_path, monke
 
 
 @pytest.mark.needs_root
-def test_removing_an_abandoned_cluster_does_not_delete_files_bind_mounted_into_it(place, tmp_path):
+def test_deleting_a_leftover_dev_cluster_spares_bind_mounted_files(place, tmp_path):
     abandoned = make_cluster(place, "with space")
     (tmp_path / "precious").touch()
     subprocess.run(["mount", "--bind", tmp_path, abandoned / "var"], check=True)

@@ -81,7 +81,7 @@ def test_dev_shell_ignores_the_users_saved_cluster_contexts(tmp_path, monkeypatc
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
 
 
-def test_commands_reach_the_dev_cluster_when_only_the_path_variable_is_inherited(tmp_path):
+def test_cli_still_uses_the_dev_cluster_if_only_the_path_variable_is_inherited(tmp_path):
     """Tools such as tox keep PATH but remove unknown environment variables. Commands that they run
     inside `strongroom dev` must still use the temporary cluster, or they could change the user's
     real one.
@@ -134,7 +134,7 @@ def test_dev_shell_unsets_docker_variables_only_if_they_point_to_a_strongroom_cl
 
 
 @pytest.mark.parametrize("isolation", ["full", "paths", "none"])
-def test_warning_about_unisolated_services_is_one_line_and_mentions_active_swap(isolation):
+def test_warning_about_missing_service_isolation_mentions_swap_only_if_swap_is_on(isolation):
     line = describe_missing_isolation(isolation, is_swapped=True)
     assert "swap" in line.lower()
     assert "\n" not in line
@@ -164,6 +164,6 @@ def test_dev_directory_owned_by_another_user_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize("words", [["dev", "--", ""], ["--context", "production", "dev"]])
-def test_dev_with_empty_command_or_context_flag_is_usage_error(words, capsys):
+def test_dev_refuses_the_context_flag_or_an_empty_command_to_run(words, capsys):
     assert main(words) == 2
     assert "leave" in capsys.readouterr().err

@@ -30,7 +30,7 @@ def test_resubmitting_an_unmodified_service_spec_changes_no_field():
     assert apply_update(build_docker_spec()) == (expected, [])
 
 
-def test_swapping_a_secret_in_a_service_keeps_file_permissions_and_unpins_the_version():
+def test_secret_that_replaces_another_in_a_service_inherits_the_file_permissions():
     file = {"Name": "pw", "UID": "0", "GID": "0", "Mode": 0o444}
     draft, warnings = apply_update(build_spec_with_secret(File=file))
     assert draft["references"][1] == {**DB, "source": "new", "version": "primary"}
@@ -78,7 +78,7 @@ def test_unsupported_or_invalid_docker_fields_are_refused(spec, advice):
     assert "c4n4ry" not in refusal.value.message
 
 
-def test_swapping_secrets_warns_that_a_service_without_on_change_is_not_restarted(monkeypatch):
+def test_replacing_a_secret_in_a_service_warns_if_the_service_has_no_reload_action(monkeypatch):
     swapped = build_spec_with_secret(File={"Name": "pw", "Mode": 0o400})
     assert apply_update(swapped)[1] == []
     monkeypatch.setitem(PRESENT, "on_change", None)

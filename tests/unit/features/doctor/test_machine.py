@@ -97,7 +97,7 @@ def test_data_file_owned_by_another_user_is_insecure(place: Path) -> None:
 
 
 @pytest.mark.needs_root
-def test_doctor_checks_the_link_owner_and_target_permissions_of_a_symlinked_data_dir(place: Path):
+def test_doctor_checks_both_the_link_and_the_target_of_a_symlinked_data_directory(place: Path):
     (place / "data").rename(place / "elsewhere")
     (place / "data").symlink_to(place / "elsewhere")
     assert rate_directories(place)["data directory"] is Strength.SECURE
@@ -120,7 +120,7 @@ def test_directory_checks_leave_no_files_behind(place: Path) -> None:
     assert sorted(place.rglob("*")) == before
 
 
-def test_missing_directories_are_reported(place: Path) -> None:
+def test_doctor_rates_a_missing_run_directory_as_weak(place: Path) -> None:
     (place / "run").rmdir()
     assert rate_directories(place)["run directory"] is Strength.WEAK
 
@@ -195,7 +195,7 @@ def test_leftover_unlock_keys_tokens_and_admin_contexts_are_reported(tmp_path: P
 
 
 @pytest.mark.needs_root
-def test_unreadable_home_is_reported_and_other_homes_are_searched() -> None:
+def test_search_for_leftover_credentials_continues_past_an_unreadable_home_directory() -> None:
     with tempfile.TemporaryDirectory() as name:
         top = Path(name)
         closed, own = top / "closed", top / "own"

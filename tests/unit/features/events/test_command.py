@@ -104,7 +104,7 @@ def test_events_follow_resumes_after_a_disconnect_without_duplicates(
     ]  # fmt: skip
 
 
-def test_events_prints_an_error_that_arrives_in_the_stream(
+def test_events_command_prints_an_error_that_the_manager_sends_mid_stream(
     run: Run, manager: Canned, context: Context
 ) -> None:
     failure = {"error": {"code": "permission_denied", "message": "no more"}}
@@ -114,7 +114,9 @@ def test_events_prints_an_error_that_arrives_in_the_stream(
     assert "no more" in done.err
 
 
-def test_events_fails_on_a_truncated_response(run: Run, manager: Canned, context: Context) -> None:
+def test_events_command_fails_if_the_response_is_truncated(
+    run: Run, manager: Canned, context: Context
+):
     manager.on("GET /v1/events", (200, encode_lines(build_event(6))))
     done = run("events")
     assert done.code == 1

@@ -220,7 +220,7 @@ async def test_error_for_events_lost_to_compaction_gives_the_oldest_available_re
     assert summarise_events(await read_events(events, None)) == kept
 
 
-async def test_stream_that_falls_behind_compaction_raises_history_gone(
+async def test_event_stream_fails_if_unread_events_are_deleted_by_compaction(
     lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
     stream: AsyncGenerator[EventLine, None] = await events.open(lambda: ADMIN, ALL, follow=True)

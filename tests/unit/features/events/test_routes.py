@@ -58,7 +58,9 @@ async def test_invalid_events_parameter_is_refused_without_being_echoed(
     assert b"value-canary" not in response.content
 
 
-async def test_refused_or_finished_request_releases_its_stream_slot(lab: ApiLab) -> None:
+async def test_finished_or_refused_requests_do_not_count_towards_the_limit_on_open_streams(
+    lab: ApiLab,
+):
     for _ in range(STREAMS_PER_CALLER + 1):
         assert (await lab.request("GET", "/v1/events?since=1")).status == 400
     for _ in range(STREAMS_PER_CALLER + 1):

@@ -32,7 +32,7 @@ def build_image_fields(kind):
         ("db", build_image_fields("manifest"), ""),
     ],
 )
-def test_signing_a_local_image_advises_a_push_or_rebuild_only_if_necessary(name, fields, remedy):
+def test_image_signing_warns_only_if_the_image_needs_to_be_pushed_or_rebuilt(name, fields, remedy):
     warning = msgspec.convert({"Id": ID} | fields, LocalImage).signing_warning(name)
     assert remedy in warning
     assert bool(warning) == bool(remedy)

@@ -139,7 +139,7 @@ def test_folder_import_refuses_outside_symlinks_and_named_pipes(tmp_path: Path) 
         read_entries(str(tmp_path / "given"), None)
 
 
-def test_import_reads_stdin_for_a_dash_and_omits_an_unreadable_path_from_its_error(
+def test_import_does_not_echo_an_unreadable_path_in_the_error_message(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1")))
@@ -274,7 +274,7 @@ def test_invalid_dotenv_line_is_ignored_if_its_key_is_not_selected(
         ('A=old\nB="open\nA="new"', "line 2 has no closing quote"),
     ],
 )
-def test_invalid_dotenv_line_is_refused_if_a_selected_value_depends_on_it(
+def test_import_fails_if_a_requested_dotenv_key_depends_on_an_invalid_line(
     tmp_path: Path, text: str, reason: str
 ) -> None:
     assert reason in read_refusal(tmp_path, text, None, "A")

@@ -30,7 +30,7 @@ def test_yaml_import_resolves_anchors_and_tags_and_reads_numbers_as_text(tmp_pat
     "value",
     ["0123", "1.10", "no", "12:30", "!c4n4ry x", "!!binary 1234", "[c4n4ry]", "{c4n4ry: x}"],
 )
-def test_yaml_value_of_ambiguous_type_is_refused_only_if_selected(tmp_path, value):
+def test_yaml_value_of_ambiguous_type_is_an_error_only_if_selected_for_import(tmp_path, value):
     text = f"a: x\nb: {value}\n"
     message = read_refusal(tmp_path, text, "yaml")
     assert "line 2" in message

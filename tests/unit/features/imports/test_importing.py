@@ -129,7 +129,7 @@ def test_import_replaces_existing_secrets_only_with_the_rotate_flag(
     ]
 
 
-def test_import_continues_after_a_name_that_another_team_has_taken(
+def test_import_continues_if_one_secret_name_is_taken_by_another_team(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stored = OldManager(manager)
@@ -195,9 +195,8 @@ def confirm_batch(request: ReceivedRequest) -> tuple[int, Any]:
     }
 
 
-def test_import_of_1000_values_is_sent_in_32_batches_without_slow_scrypt_hashing(
-    run, manager, context, monkeypatch
-):
+def test_import_sends_1000_secrets_in_32_batches(run, manager, context, monkeypatch):
+    """The import must also work without scrypt, which is too slow to run for every value."""
     stub_batch_import(manager, confirm_batch)
     monkeypatch.delattr(hashlib, "scrypt")
     content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
@@ -222,7 +221,8 @@ def test_two_imports_of_the_same_values_send_different_request_bodies(run, manag
     assert first.body != second.body
 
 
-def test_batch_with_unknown_outcome_is_not_resent_as_smaller_requests(run, manager, context):
+def test_import_does_not_resend_a_batch_after_an_internal_server_error(run, manager, context):
+    """The manager may have stored the batch despite the error."""
     failed = (500, {"code": "internal", "message": "no", "retryable": False})
     stub_batch_import(manager, failed, confirm_batch)
     done = run("secret", "import", "-", stdin=ENV)
@@ -244,7 +244,7 @@ def test_batch_with_unknown_outcome_is_not_resent_as_smaller_requests(run, manag
         ({"team": "blue"}, ("--label=team=red",), {"team": "red"}, True),
     ],
 )
-def test_import_does_not_rotate_a_secret_whose_labels_suggest_another_team_owns_it(
+def test_import_does_not_overwrite_a_secret_that_may_belong_to_another_team(
     run, manager, context, exported, flags, present, is_rotated
 ) -> None:
     stored = OldManager(manager, db_password="")

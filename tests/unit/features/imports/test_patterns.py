@@ -83,7 +83,7 @@ def test_value_is_found_in_its_escaped_and_url_encoded_forms(written):
         ("nextcloud", "POSTGRES_PASSWORD", None),
     ],
 )
-def test_reading_a_password_from_a_file_is_configured_only_for_images_that_support_it(
+def test_password_file_setting_is_chosen_only_for_container_images_that_support_it(
     image, variable, setting
 ):
     found = find_convention(image, variable)

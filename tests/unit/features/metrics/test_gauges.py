@@ -145,7 +145,7 @@ async def test_single_sign_on_certificates_are_left_out_of_expiry_gauge(lab: Mea
     assert (await lab.read())["strongroom_certificate_seconds_left{operator}"] == 8 * 3_600
 
 
-async def test_expiry_gauge_reports_active_ca_that_expires_first(lab: MeasuredManager) -> None:
+async def test_ca_expiry_gauge_shows_the_earliest_expiry_among_active_cas(lab: MeasuredManager):
     """The intermediate CAs expire long before the root CA, so the gauge must cover them too."""
     before = await lab.read()
     life_s = INTERMEDIATE_LIFE.total_seconds()
@@ -202,7 +202,9 @@ async def test_lagging_nodes_are_listed_by_id_with_the_age_of_their_oldest_pendi
     assert select_node_samples(await lab.read()) == {}
 
 
-async def test_per_node_gauges_cover_only_the_hundred_longest_lagging_nodes(lab: MeasuredManager):
+async def test_per_node_gauges_are_limited_to_the_100_nodes_with_the_oldest_pending_deliveries(
+    lab: MeasuredManager,
+):
     behind = [await lab.control.join(f"n{i}") for i in range(NODES + 3)]
     # The order by age differs from the order by id and by number of receipts.
     behind.sort(reverse=True)
@@ -225,7 +227,7 @@ def select_node_samples(found: dict[str, float]) -> dict[str, float]:
     return {name: value for name, value in found.items() if name.startswith("strongroom_node_")}
 
 
-async def test_deliveries_recorded_before_the_manager_started_are_counted(lab: MeasuredManager):
+async def test_gauge_of_unacknowledged_deliveries_survives_a_manager_restart(lab: MeasuredManager):
     await lab.write_receipt(await lab.control.join("n1"))
     fresh = MeasuredManager(lab.control, Metrics(), lab.control.clock)
     assert (await fresh.read())["strongroom_receipts_unacknowledged"] == 1
@@ -302,7 +304,7 @@ async def test_metrics_contain_no_object_names_or_secret_values(lab: MeasuredMan
 
 
 @pytest.mark.control("T-45", without="cluster/features/metrics/gauges.py::Gauges")
-async def test_node_label_is_the_random_id_instead_of_the_name(
+async def test_metrics_identify_nodes_by_id_instead_of_name(
     lab: MeasuredManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Node names are encrypted in the store, so a metrics scrape must not reveal them."""

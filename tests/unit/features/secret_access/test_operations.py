@@ -82,7 +82,7 @@ async def test_access_report_matches_each_operators_real_permissions(lab: Contro
 
 
 @pytest.mark.usefixtures("teams")
-async def test_access_report_names_the_role_scope_or_team_behind_each_entry(
+async def test_access_report_says_why_each_operator_or_group_has_access(
     lab: ControlLab,
 ) -> None:
     assert list_access(lab, "kind", "by", "team", "group", "labels", "waits_for") == [
@@ -112,7 +112,7 @@ async def test_access_report_includes_indirect_access_through_a_service_using_th
 
 
 @pytest.mark.usefixtures("teams")
-async def test_access_report_lists_rights_suspended_by_a_restore_as_awaiting_approval(
+async def test_access_report_shows_whose_access_needs_approval_after_a_backup_is_restored(
     lab: ControlLab,
 ):
     await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None))))

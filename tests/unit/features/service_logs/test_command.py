@@ -88,7 +88,7 @@ def test_service_logs_names_a_node_that_does_not_respond(
     assert done.err == "strongroom: no output from w9: the node does not answer\n"
 
 
-def test_following_logs_requests_only_new_lines_and_warns_once_of_an_unresponsive_node(
+def test_following_logs_requests_only_new_lines(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command, "POLL_S", 0.0)

@@ -48,7 +48,7 @@ async def test_log_lines_of_all_nodes_are_sorted_by_time(stage: LoggingService) 
     assert list_log_texts(await read_logs(stage, nodes=["n1"])) == ["said on n1"]
 
 
-async def test_each_node_is_sent_only_its_own_log_cursor(stage: LoggingService) -> None:
+async def test_log_reading_resumes_from_a_separate_position_on_each_node(stage: LoggingService):
     await read_logs(stage, after={stage.ids["n2"]: 2.5})
     cursors = {node_id: after_s for node_id, _, _, after_s in stage.nodes.requests}
     assert cursors == {stage.ids["n1"]: None, stage.ids["n2"]: 2.5}
@@ -96,7 +96,7 @@ async def test_log_read_is_audited_before_any_node_responds(stage: LoggingServic
 
 
 @pytest.mark.threat("T-54")
-async def test_following_logs_is_audited_once_per_caller_and_interval(
+async def test_following_logs_is_audited_periodically_instead_of_on_every_poll(
     stage: LoggingService,
 ) -> None:
     """Following a service's logs polls repeatedly, so auditing every poll would flood the audit
@@ -130,7 +130,7 @@ async def test_log_response_lists_failed_nodes_with_the_reason(stage: LoggingSer
     ]
 
 
-async def test_log_response_names_the_manager_of_a_node_connected_elsewhere(
+async def test_log_response_says_where_to_ask_for_a_node_connected_to_another_manager(
     stage: LoggingService,
 ) -> None:
     del stage.nodes.chunks[stage.ids["n2"]]
@@ -147,7 +147,7 @@ async def test_logs_are_fetched_only_from_nodes_that_run_the_service(stage: Logg
     assert {node_id for node_id, *_ in stage.nodes.requests} == set(stage.ids.values())
 
 
-async def test_log_response_lists_nodes_that_were_skipped_because_there_were_too_many(
+async def test_log_response_lists_the_nodes_skipped_because_of_the_node_limit(
     lab: ControlLab,
 ) -> None:
     stage = LoggingService(lab)

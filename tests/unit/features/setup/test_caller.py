@@ -19,7 +19,9 @@ CONTEXT = Context("default", "admin", "admin", "example", (), "", (), 0, 0, Secr
 @pytest.mark.needs_root
 @pytest.mark.threat("T-190")
 @pytest.mark.control("T-190", without="cluster/client/caller.py::acting_as")
-def test_saving_a_users_context_does_not_follow_a_symlink_into_a_root_owned_directory(monkeypatch):
+def test_setup_does_not_save_user_credentials_through_a_symlink_to_a_root_owned_directory(
+    monkeypatch,
+):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         os.chown(directory, user.pw_uid, user.pw_gid)

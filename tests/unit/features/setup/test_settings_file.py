@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.errors import Conflict
         ('# advertise = "old"\n', 'advertise = "::1"\n# advertise = "old"\n'),
     ],
 )
-def test_edit_changes_value_and_preserves_comments_and_layout(before, after):
+def test_editing_a_setting_preserves_comments_and_layout(before, after):
     assert edit(before, {"advertise": "::1"}) == after
 
 

@@ -15,7 +15,7 @@ def write_drop_in(directory, line):
     (directory / f"{MANAGER}.d/override.conf").write_text(f"[Service]\n{line}\n")
 
 
-def test_advice_lists_line_missing_from_edited_unit(tmp_path):
+def test_setup_reports_a_line_missing_from_a_hand_edited_systemd_unit(tmp_path):
     line, edited = "RuntimeDirectoryPreserve=yes", {tmp_path / MANAGER: SHIPPED.encode()}
     (tmp_path / MANAGER).write_text(SHIPPED.replace(line, f"Nice = 3\n#{line}") + line)
     differs, lacks, consequence = list_advice(edited, tmp_path)
@@ -34,7 +34,7 @@ def test_setup_advises_marking_each_systemd_readwritepaths_entry_as_optional(tmp
     assert not list(list_advice({}, tmp_path))
 
 
-def test_setup_advises_a_restart_delay_only_for_units_that_run_agent_exec_without_one(tmp_path):
+def test_setup_warns_if_a_systemd_unit_runs_agent_exec_without_a_restart_delay(tmp_path):
     unit = re.search(
         r"```ini\n(.*?)```", read_section(PAGES, "install#a-services-unit"), re.DOTALL
     )[1]

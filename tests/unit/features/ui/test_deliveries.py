@@ -152,7 +152,7 @@ def test_deliveries_page_falls_back_to_prefix_search_on_older_manager(
     assert manager.requests[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
 
 
-def test_entered_time_is_converted_to_api_timestamp() -> None:
+def test_time_typed_by_the_user_is_converted_to_the_api_timestamp_format() -> None:
     assert moment("") is None
     assert moment("2026-01-01T03:00") == format_hour(3)
 
@@ -181,7 +181,7 @@ def test_secret_page_shows_its_services_rotation_schedule_signers_and_how_to_rot
     assert "strongroom secret rotate db --generate" in text
 
 
-def test_version_timeline_marks_a_period_lost_in_a_restore_as_unknown(
+def test_version_timeline_shows_the_period_before_a_backup_restore_as_unknown(
     page: Browser, manager: Canned
 ):
     periods = [{"since": format_hour(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
@@ -210,7 +210,7 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
-def test_node_page_still_explains_rotation_on_eviction_if_the_manager_is_an_old_release(
+def test_node_page_explains_the_effect_of_eviction_even_if_the_manager_runs_an_old_release(
     page: Browser, manager: Canned
 ) -> None:
     old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}

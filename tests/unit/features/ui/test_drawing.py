@@ -139,7 +139,7 @@ def test_many_nodes_are_drawn_in_groups(page: Browser, manager: Canned) -> None:
     assert 'data-label="db v7"' in html
 
 
-def test_last_diagram_stays_while_no_manager_is_available(
+def test_ui_keeps_showing_the_last_cluster_diagram_while_no_manager_is_available(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
@@ -189,7 +189,7 @@ def test_hostile_text_is_escaped_in_diagram(page: Browser, manager: Canned) -> N
 @pytest.mark.parametrize(
     ("incomplete", "label"), [(False, "Not given"), (True, "No delivery recorded")]
 )
-def test_diagram_lists_secrets_never_sent_to_a_node_only_if_the_manager_supplies_them(
+def test_diagram_can_list_the_secrets_that_a_node_never_received(
     page, manager, incomplete, label
 ) -> None:
     assert "What was not given is not known" in page.get("/picture?not_given=1").text

@@ -145,7 +145,7 @@ def test_every_response_has_the_security_headers(guarded: Guard, client: Browser
     assert policy.startswith("default-src 'none'")
 
 
-def test_each_run_has_a_different_login_url(entropy: SeededEntropy) -> None:
+def test_login_url_changes_each_time_the_ui_starts(entropy: SeededEntropy) -> None:
     runs = [Guard(PlainTextResponse(""), HOST, entropy).address for _ in range(2)]
     assert runs[0] != runs[1]
     assert len(runs[0].rpartition("/")[2]) == 2 * guard.TOKEN_BYTES

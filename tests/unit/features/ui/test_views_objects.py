@@ -72,7 +72,9 @@ def test_team_member_is_shown_only_commands_that_their_teams_may_run(
 
 
 @pytest.mark.parametrize("other", [{}, {"what": "service"}, {"name": "key"}, {"state": "finished"}])
-def test_secret_page_warns_only_of_its_own_paused_rollout(page: Browser, manager: Canned, other):
+def test_secret_page_warns_of_a_paused_rollout_only_if_the_rollout_concerns_that_secret(
+    page: Browser, manager: Canned, other
+):
     paused = {"id": "r1", "what": "rotate", "name": "db", "version": 2, "state": "paused"}
     rollout = {**paused, "reason": "web on n1: unhealthy", **other}
     manager.on("GET /v1/rollouts", (200, {"rollouts": [rollout]}))
@@ -100,9 +102,7 @@ def test_page_does_not_request_data_again_after_permission_was_denied(
         ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
     ],
 )
-def test_ui_derives_a_task_state_from_the_node_report_if_an_old_manager_omits_it(
-    reported, expected
-):
+def test_ui_computes_the_task_state_if_the_manager_is_too_old_to_report_it(reported, expected):
     assert describe_state({**TASK, **reported}) == expected
 
 

@@ -135,7 +135,7 @@ def test_cluster_page_shows_managers_and_recovery_keys(
     assert "provider-file" in response.text
 
 
-def test_scheduled_backups_are_shown(page: Browser, manager: Canned) -> None:
+def test_cluster_page_shows_the_result_of_the_last_scheduled_backup(page: Browser, manager: Canned):
     backups = [{"good_at": TIME, "error": ""}, {"good_at": None, "error": "disk full"}, None]
     managers = [{**MANAGER, "name": f"m{n}", "backup": backup} for n, backup in enumerate(backups)]
     manager.on("GET /v1/status", (200, {**STATUS, "managers": managers}))

@@ -9,7 +9,7 @@ from strongroom.lab.machine.layout import HOST
 from tests.harness.network.ports import find_free_ports
 
 
-def test_port_reserved_by_a_locked_manager_is_reported_as_busy_but_not_listening():
+def test_port_that_is_bound_but_not_listening_is_reported_as_busy():
     (port,) = find_free_ports(1)
     with reserve_tcp(Address(HOST, port)) as held:
         assert "a locked manager" in ports.busy([port])[port]

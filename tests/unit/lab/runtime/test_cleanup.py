@@ -17,7 +17,7 @@ def start_lab(layout: Layout) -> None:
 
 
 @pytest.mark.parametrize("action", [start_lab, cleanup.reset])
-def test_second_checkout_cannot_start_or_reset_while_a_lab_runs(
+def test_running_lab_blocks_starting_or_resetting_a_lab_from_another_checkout(
     tmp_path: Path, action: Callable[[Layout], object]
 ) -> None:
     running = Layout(tmp_path, tmp_path / "first", tmp_path / "run", 1)

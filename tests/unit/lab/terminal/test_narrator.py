@@ -62,7 +62,7 @@ def test_condensed_lab_output_shows_the_details_of_a_step_only_if_a_check_fails(
     assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a check" in out.getvalue()
 
 
-def test_condensed_step_summarises_passed_checks_on_one_line() -> None:
+def test_condensed_lab_output_summarises_passed_checks_on_one_line() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.briefly():
@@ -77,7 +77,7 @@ def test_condensed_step_summarises_passed_checks_on_one_line() -> None:
     ]
 
 
-def test_condensed_step_omits_the_middle_of_long_output() -> None:
+def test_condensed_lab_output_omits_the_middle_of_long_command_output() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.condensed({}), narrator.highlight():
@@ -115,6 +115,6 @@ def test_long_command_is_wrapped_and_still_runs_in_a_shell(last: list[str]) -> N
         ("key epoch 1", "an internal term"),
     ],
 )
-def test_find_screen_faults_detects_each_kind_of_unreadable_output(text: str, fault: str) -> None:
+def test_readability_check_detects_each_kind_of_badly_formatted_lab_output(text: str, fault: str):
     (found,) = find_screen_faults(f"── 1  A step\n{text}")
     assert found.startswith(fault)

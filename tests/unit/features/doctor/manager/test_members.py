@@ -88,7 +88,7 @@ async def test_doctor_advises_rotating_the_root_ca_before_it_expires(
     assert "`strongroom ca rotate root`" in (await run_checks(cluster))["root authority"].detail
 
 
-async def test_doctor_rates_new_cas_as_secure_and_reports_expired_operator_certificates(
+async def test_doctor_reports_operator_certificates_that_have_expired(
     cluster: InitialisedCluster,
 ) -> None:
     checks = await run_checks(cluster)

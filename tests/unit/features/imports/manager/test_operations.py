@@ -109,9 +109,8 @@ async def test_batch_create_stores_nothing_if_one_secret_is_refused(lab, others,
     assert [secret.record.name for secret in lab.view.secrets.values()] == ["taken"]
 
 
-async def test_batch_of_secret_rotations_is_one_transaction_or_is_refused_as_too_large(
-    lab, monkeypatch
-):
+async def test_batch_of_secrets_is_rotated_in_a_single_transaction(lab, monkeypatch):
+    """A batch that affects too many tasks for one transaction is refused instead."""
     await create_secrets(lab, build_secret("db"), build_secret("web"))
     await lab.create_service("app", "db", "web")
     await lab.join("n1")
@@ -153,7 +152,7 @@ async def test_batch_that_removes_the_same_record_twice_is_refused(lab):
         imports._collect_for_one_transaction([removal, removal])
 
 
-async def test_keyed_hash_of_an_imported_value_is_deleted_when_another_version_becomes_primary(lab):
+async def test_hash_of_an_imported_value_is_deleted_once_the_value_is_no_longer_current(lab):
     await create_secrets(lab, build_secret("db"))
     await rotate_secrets(lab, "db")
     assert await is_same(lab, b"new") is True
@@ -166,7 +165,7 @@ async def test_keyed_hash_of_an_imported_value_is_deleted_when_another_version_b
     ]
 
 
-async def test_value_comparison_reveals_the_request_id_of_a_secret_only_to_its_creator(lab):
+async def test_only_the_creator_of_a_secret_is_told_the_id_of_the_creating_request(lab):
     context = lab.context(DEPLOYER)
     await lab.secrets.create(context, "db", RED, SecretBytes(b"hunter2"))
     marks = [("db", compute_mark("db", b"hunter2")), ("absent", compute_mark("absent", b"x"))]
@@ -176,7 +175,7 @@ async def test_value_comparison_reveals_the_request_id_of_a_secret_only_to_its_c
         assert body["request_ids"] == ids
 
 
-async def test_value_comparison_is_audited_but_not_listed_in_events(lab):
+async def test_checking_a_guess_of_a_secret_value_is_audited_but_emits_no_event(lab):
     await create_secrets(lab, build_secret("db"), build_secret("web"))
     marks = [("db", compute_mark("db", b"guess")), ("web", compute_mark("web", b"hunter2"))]
     await build_imports(lab).compare(lab.context(DEPLOYER), marks)
@@ -187,7 +186,7 @@ async def test_value_comparison_is_audited_but_not_listed_in_events(lab):
     assert [line["action"] async for line in lines if "action" in line] == ["create", "create"]
 
 
-async def test_audit_filter_by_secret_finds_its_value_comparisons(lab):
+async def test_audit_log_filtered_by_secret_includes_attempts_to_guess_the_value(lab):
     await create_secrets(
         lab,
         build_secret("db"),
@@ -203,9 +202,7 @@ async def test_audit_filter_by_secret_finds_its_value_comparisons(lab):
         assert len(found["entries"]) == count, name
 
 
-async def test_batch_imports_and_value_comparisons_are_refused_until_the_store_is_upgraded(
-    tmp_path, seed
-):
+async def test_batch_import_is_refused_until_the_store_format_is_upgraded(tmp_path, seed):
     async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -244,7 +241,7 @@ async def test_keyed_hashes_of_imported_values_appear_in_no_response_or_audit_en
 
 @pytest.mark.threat("T-175")
 @pytest.mark.control("T-175", without="cluster/control/rules/secrets/value_marks.py::may_compare")
-async def test_only_a_still_authorised_importer_can_compare_a_value_with_the_imported_secret(
+async def test_only_the_operator_who_imported_a_secret_may_check_a_guess_of_its_value(
     lab, monkeypatch
 ):
     """An operator who imported a secret may ask whether it still has a given value, by sending a

@@ -29,7 +29,7 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
         ({"state": "failed", "reason": "n1 failed"}, "bad", "ended as failed"),
     ],
 )
-def test_each_rollout_state_has_its_message_and_severity(
+def test_progress_message_and_severity_reflect_the_state_of_the_rollout(
     changes: dict[str, object], tone: str, text: str
 ) -> None:
     line = describe_rollout(ROLLOUT | changes)
@@ -47,7 +47,7 @@ def test_each_rollout_state_has_its_message_and_severity(
         ({}, {"step": "failed", "error": "refused"}, "bad", "the rotation failed: refused"),
     ],
 )
-def test_each_rotation_state_has_its_message_and_severity(
+def test_progress_message_and_severity_reflect_the_state_of_the_secret_rotation(
     started: dict[str, object], rotation: dict[str, object], tone: str, text: str
 ) -> None:
     (line,) = describe_rotation(STARTED | started, {"rotation": OWN | rotation})
@@ -55,7 +55,7 @@ def test_each_rotation_state_has_its_message_and_severity(
     assert text in line.text
 
 
-def test_pending_revocation_is_shown_as_a_warning() -> None:
+def test_rotation_progress_warns_if_revoking_the_previous_secret_version_fails() -> None:
     owed = {"version": 1, "state": "failing", "reason": "no connection"}
     last = describe_rotation(STARTED, {"rotation": OWN, "revocations": [owed]})[-1]
     assert last == ("warn", "version 1 must still be revoked: no connection")

@@ -159,7 +159,7 @@ def list_writes(manager: Canned) -> list[tuple[str, str, object]]:
         ("remove-service?service=web", {"confirm": "web"}),
     ],
 )  # fmt: skip
-def test_command_shown_after_a_form_sends_the_same_request_as_the_form(
+def test_submitting_a_form_shows_the_equivalent_cli_command(
     page: Browser, manager: Canned, run: Run, tmp_path: Path, path: str, fields: Fields
 ) -> None:
     outcome = submit_form(page, path, fields)
@@ -286,7 +286,7 @@ def test_a_form_that_is_sent_twice_takes_effect_once(
 
 @pytest.mark.threat("T-166")
 @pytest.mark.control("T-166", without="cluster/features/ui/forms/form.py::Submission")
-def test_a_stale_form_does_not_replace_a_newer_value(
+def test_rotation_is_refused_if_the_secret_changed_after_the_form_was_opened(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stale = {**open_form(page, "rotate?secret=db"), "value": VALUE}
@@ -330,7 +330,7 @@ def test_removal_is_refused_if_the_object_changed_after_the_form_was_opened(
 
 @pytest.mark.threat("T-165")
 @pytest.mark.control("T-165", without="cluster/features/ui/forms/multipart.py::parse_parts")
-def test_ui_keeps_no_secret_value_in_its_record_of_a_submitted_form(
+def test_ui_does_not_keep_the_secret_value_from_a_submitted_form(
     page: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retained: list[str] = []
@@ -369,7 +369,7 @@ def test_ui_serves_no_forms_without_the_edit_flag(context: Context) -> None:
     ("secret_id", "held", "warns"),
     [("s1", [{"node": "n1"}], True), ("s1", [], False), ("other", [{"node": "n1"}], False)],
 )
-def test_rotate_form_warns_if_nodes_hold_a_version_lost_in_a_restore(
+def test_rotate_form_warns_if_nodes_have_a_secret_version_missing_from_the_restored_backup(
     page, manager, secret_id, held, warns
 ):
     row = {"secret": "db", "secret_id": secret_id, "held": held}
@@ -396,7 +396,7 @@ def report_lost_file(manager, name, service, node):
         "/nodes/n1",
     ],
 )
-def test_file_lost_in_a_restore_is_listed_only_on_pages_about_its_secret_service_or_node(
+def test_warning_about_a_secret_missing_from_a_restored_backup_is_only_on_related_pages(
     page, manager, path
 ):
     manager.on(
@@ -411,9 +411,10 @@ def test_file_lost_in_a_restore_is_listed_only_on_pages_about_its_secret_service
 
 
 @pytest.mark.parametrize(("kind", "name"), [("secret", "db"), ("service", "web")])
-def test_page_after_a_removal_lists_nodes_that_still_have_a_secret_lost_in_a_restore(
+def test_ui_lists_nodes_that_keep_a_secret_file_after_the_secret_or_service_is_removed(
     page, manager, kind, name
 ):
+    """Here the node keeps a secret version that is missing from the restored backup."""
     report_lost_file(manager, "db", "web", "n1")
     form = f"remove-{kind}?{kind}={name}"
     outcome = post_form(page, form, {**open_form(page, form), "confirm": name}).headers["location"]
@@ -422,7 +423,7 @@ def test_page_after_a_removal_lists_nodes_that_still_have_a_secret_lost_in_a_res
     assert "db on n1" not in page.get(outcome).text
 
 
-def test_detaching_a_secret_does_not_report_its_file_as_removed_if_a_node_keeps_it(
+def test_ui_does_not_report_a_secret_file_as_removed_while_a_node_keeps_the_file(
     page, manager, files, context
 ):
     rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
@@ -437,9 +438,7 @@ def test_detaching_a_secret_does_not_report_its_file_as_removed_if_a_node_keeps_
     assert "the new settings are on 1 of 1" in page.get(outcome).text
 
 
-def test_delivery_time_is_shown_as_unknown_for_a_secret_a_node_reported_after_a_restore(
-    page, manager
-):
+def test_delivery_time_is_shown_as_unknown_if_the_restored_backup_lacks_the_delivery(page, manager):
     receipt = {"secret": "db", "secret_id": "s1", "version": 2, "node": "n1", "node_id": "i1"}
     receipt |= {"service": "(reported after a restore)", "service_gone": True, "held": True}
     receipt |= {"node_state": "ready", "since": AT, "acked_at": AT, "dropped_at": None}
@@ -484,7 +483,7 @@ def test_evict_form_prefixes_version_numbers_with_v(page, manager) -> None:
     assert ">v3, v4<" in page.get("/edit/evict?node=n1").text
 
 
-def test_service_page_shows_a_file_lost_in_a_restore_as_retained_if_the_node_has_it(
+def test_service_page_shows_which_nodes_keep_a_secret_missing_from_the_restored_backup(
     page: Browser, manager: Canned
 ) -> None:
     file = {"source": "db", "target": "pw", "version_desired": 1, "version_mounted": None}
@@ -509,7 +508,7 @@ def test_service_page_shows_the_agent_exec_command(page: Browser, manager: Canne
     assert "<code data-copy>strongroom-agent exec --service web -- PROGRAM</code>" in shown
 
 
-def test_detach_form_does_not_confuse_a_file_name_with_the_name_of_another_secret(page, manager):
+def test_detach_form_removes_only_the_chosen_file_even_if_named_like_another_secret(page, manager):
     swapped = build_service()
     old = swapped["spec"]["references"][0]
     swapped["spec"]["references"] = [old, {**old, "source": "next", "target": old["source"]}]

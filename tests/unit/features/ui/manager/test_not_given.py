@@ -18,7 +18,7 @@ def read_undelivered(lab, secret=""):
     return read_topology(lab, not_given=True, secret=secret)["nodes"][0]["not_given"]
 
 
-async def test_list_of_undelivered_secrets_is_truncated_but_starts_with_the_selected_secret(
+async def test_truncated_list_of_undelivered_secrets_starts_with_the_secret_the_user_selected(
     lab, monkeypatch
 ):
     await deliver(lab, await lab.deploy_service("a"))
@@ -33,7 +33,7 @@ async def test_list_of_undelivered_secrets_is_truncated_but_starts_with_the_sele
     ] == [0, 1]
 
 
-async def test_undelivered_list_omits_secrets_that_the_node_once_held(lab):
+async def test_secret_that_a_node_once_had_is_not_listed_as_never_delivered(lab):
     node_id = await lab.deploy_service("taken")
     await deliver(lab, node_id)
     await lab.remove_service("red")

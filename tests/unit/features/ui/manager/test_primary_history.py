@@ -67,13 +67,14 @@ def test_history_never_shows_a_wrong_version_after_rotations_and_rollbacks(overl
             assert all(version in {real, None} for version, real in sampled), sequence
 
 
-def test_primary_version_history_of_simple_rollbacks_is_derived_from_the_secret_alone():
+def test_version_history_of_a_secret_shows_rotations_and_rollbacks_in_order():
+    """For these sequences, the secret's own record is enough to reconstruct the history."""
     sequences = [1, 2, 3], [1, 2, 1], [1, 2, 1, 3, 4], [1, 2, 1, 3, 1, 4, 1], [1, 2, 3, 2, 1]
     for sequence, overlap_s in product(sequences, (None, 13)):
         assert sample_history(build_secret(sequence, overlap_s)) == sequence
 
 
-def test_primary_version_history_has_a_gap_after_switching_back_and_forth_twice():
+def test_version_history_is_partly_unknown_after_repeated_switches_between_two_versions():
     assert sample_history(build_secret([1, 2, 1, 2])) == [1, None, None, 2]
 
 
@@ -83,20 +84,21 @@ def test_primary_version_history_has_a_gap_after_switching_back_and_forth_twice(
     [[*range(1, 150), 148, 150], [number for new in range(2, 90) for number in (1, new)]],
     ids=["rotations", "failures"],
 )
-def test_recent_history_stays_known_after_old_versions_are_pruned(sequence, overlap_s):
+def test_recent_version_history_survives_the_deletion_of_old_secret_versions(sequence, overlap_s):
     sampled = sample_history(build_secret(sequence, overlap_s, keep=2))
     assert all(version in {real, None} for version, real in zip(sampled, sequence, strict=True))
     assert sampled[1] is None
     assert sampled[-12:] == sequence[-12:]
 
 
-def test_history_omits_a_version_that_was_never_primary():
+def test_version_history_omits_a_secret_version_that_never_became_current():
     secret = build_secret([1, 2])
     staged = replace(secret.primary, number=3, state=VersionState.RETIRED, created_at=12)
     assert sample_history(replace(secret, versions=(*secret.versions, staged))) == [1, 2]
 
 
-async def test_primary_version_history_shows_rollback_times_and_a_gap_after_a_restore(lab):
+async def test_version_history_shows_when_each_secret_version_became_current(lab):
+    """After a backup is restored, the period just before the restore is shown as unknown."""
     await lab.create_secret("db")
     expected = [{"since": iso_time(lab.clock.now_s()), "version": 1}]
     for turn, number in enumerate((2, 1, 2, 1)):

@@ -30,7 +30,7 @@ async def test_topology_shows_the_newest_version_sent_to_a_node(lab: DispatchLab
     assert diagram == {"db": (2, False), "key": (1, True)}
 
 
-async def test_topology_counts_services_and_secrets_beyond_its_display_limit(
+async def test_topology_says_how_many_services_and_secrets_were_left_out_for_lack_of_space(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "MOST_SECRETS", 1)
