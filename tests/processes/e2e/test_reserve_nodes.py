@@ -44,7 +44,7 @@ def restore(cluster, backup, home):
     return shell
 
 
-def test_node_dedicated_to_a_team_stays_dedicated_after_a_backup_restore(tmp_path):  # noqa: PLR0915  # one cluster
+def test_node_reserved_for_a_team_stays_reserved_after_a_backup_restore(tmp_path):  # noqa: PLR0915  # one cluster
     with running_cluster(agents=2) as cluster:
         (manager,), shell = cluster.managers, CommandLine(tmp_path / "admin", cluster.env)
         shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))

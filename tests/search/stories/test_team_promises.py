@@ -37,7 +37,7 @@ def test_model_forbids_changing_a_secret_file_of_another_team_without_permission
     assert not is_violation(model, {}, after)
 
 
-def test_model_forbids_delivering_a_secret_to_a_node_dedicated_to_another_team(model):
+def test_model_forbids_delivering_a_secret_to_a_node_reserved_for_another_team(model):
     assert not is_violation(model, {}, {GUEST: "x"})
     model.nodes["n1"].reserved_for = "blue"
     assert is_violation(model, {}, {GUEST: "x"})

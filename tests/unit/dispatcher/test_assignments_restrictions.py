@@ -39,7 +39,7 @@ async def assert_withheld(lab, restrict):
 
 
 @pytest.mark.control("T-140", without="cluster/control/rules/delivery/restrictions.py::accepts")
-async def test_dedicating_a_node_to_one_team_stops_secret_delivery_to_other_services_on_it(
+async def test_reserving_a_node_for_one_team_stops_secret_delivery_to_other_services_on_it(
     lab, monkeypatch
 ):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))

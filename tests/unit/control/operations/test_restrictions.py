@@ -53,7 +53,7 @@ pytestmark = pytest.mark.usefixtures("nodes")
 
 
 @pytest.mark.threat("T-140")
-async def test_node_dedicated_to_a_team_runs_only_services_of_that_team(lab):
+async def test_node_reserved_for_a_team_runs_only_services_of_that_team(lab):
     await lab.create_service("shop", labels=RED, is_global=True)
     await lab.create_service("pay", labels=BLUE, is_global=True, uid=21_001)
     assert await place_service(lab, "shop") == {"prod", "laptop"}
@@ -73,7 +73,7 @@ async def test_node_dedicated_to_a_team_runs_only_services_of_that_team(lab):
     assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
-async def test_replica_leaves_a_node_that_becomes_dedicated_to_another_team(lab):
+async def test_replica_leaves_a_node_that_becomes_reserved_for_another_team(lab):
     await lab.create_service("shop", labels=RED)
     (first,) = await place_service(lab, "shop")
     await reserve(lab, first, "team=blue")
@@ -144,7 +144,7 @@ async def test_permission_to_use_a_secret_does_not_allow_changing_node_restricti
 @pytest.mark.control(
     "T-141", without="cluster/control/rules/rights/reserved_labels.py::check_given_labels"
 )
-async def test_labelling_a_service_for_dedicated_nodes_is_refused_without_control_permission(
+async def test_labelling_a_service_for_reserved_nodes_is_refused_without_control_permission(
     lab, monkeypatch
 ):
     bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
@@ -170,7 +170,7 @@ async def test_labelling_a_service_for_dedicated_nodes_is_refused_without_contro
     assert "prod" in await place_service(lab, "old")
 
 
-async def test_operator_with_control_permission_can_label_a_service_for_dedicated_nodes(lab):
+async def test_operator_with_control_permission_can_label_a_service_for_reserved_nodes(lab):
     await reserve(lab, "prod", "team=red", "zone=pci")
     alice = await add_team_member(lab, "alice", {"zone=pci": Level.CONTROL})
     draft = build_service_draft("pay", labels={"zone": "pci"}, is_global=True)
@@ -180,7 +180,7 @@ async def test_operator_with_control_permission_can_label_a_service_for_dedicate
     assert await place_service(lab, "pay") == lab.get_placed_nodes("shop") == {"prod", "laptop"}
 
 
-async def test_dedicating_a_node_to_a_label_lists_services_of_other_teams_with_that_label(lab):
+async def test_reserving_a_node_for_a_label_lists_services_of_other_teams_with_that_label(lab):
     await lab.create_service("shop", labels={**RED, "zone": "pci"})
     await lab.create_service("pay", labels={"zone": "pci"}, uid=21_001)
     with pytest.raises(Conflict):
@@ -188,7 +188,7 @@ async def test_dedicating_a_node_to_a_label_lists_services_of_other_teams_with_t
     assert (await reserve(lab, "prod", "zone=pci"))["tagged_services"] == ["shop"]
 
 
-async def test_join_token_can_dedicate_new_nodes_to_services_with_a_given_label(lab):
+async def test_join_token_can_reserve_new_nodes_for_services_with_a_given_label(lab):
     token = await lab.create_token(reserved_for=["zone=pci"])
     draft = build_service_draft("shop", labels={**RED, "zone": "pci"})
     with pytest.raises(PermissionDenied):

@@ -58,7 +58,7 @@ async def update_team(lab, **fields):
 
 
 @pytest.mark.threat("T-147")
-async def test_outsider_cannot_add_objects_to_a_members_only_project(lab: ControlLab):
+async def test_outsider_cannot_add_objects_to_a_closed_project(lab: ControlLab):
     await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
     await lab.services.create(
         build_context(lab, "ci"), build_service_draft("web", labels=SHOP | BLUE, uid=None)
@@ -91,7 +91,7 @@ async def test_outsider_cannot_add_objects_to_a_members_only_project(lab: Contro
 @pytest.mark.control(
     "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
 )
-async def test_members_only_check_is_what_stops_outsiders_from_using_up_a_project_quota(
+async def test_closed_project_check_is_what_stops_outsiders_from_using_up_a_project_quota(
     lab, monkeypatch
 ):
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))

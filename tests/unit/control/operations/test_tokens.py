@@ -133,7 +133,7 @@ async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
     assert lab.tokens.list(AUDITOR)["tokens"] == []
 
 
-async def test_creating_a_join_token_for_dedicated_nodes_lists_services_labelled_to_run_there(lab):
+async def test_creating_a_join_token_for_reserved_nodes_lists_services_labelled_to_run_there(lab):
     await lab.create_service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)

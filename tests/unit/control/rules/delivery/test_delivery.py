@@ -248,7 +248,7 @@ def test_damaged_secret_stops_file_updates_only_for_services_that_use_it() -> No
     assert not delivery.is_service_frozen(build_view(), "w1")
 
 
-def test_service_without_labels_is_not_placed_on_a_node_dedicated_to_a_label() -> None:
+def test_service_without_labels_is_not_placed_on_a_node_reserved_for_a_label() -> None:
     pool = NodePool()
     pool.add(RESERVED, True)
     assert delivery.select_nodes(Needs(labels={}), pool, {"n1"}) == set()
