@@ -284,8 +284,8 @@ async def test_failed_confirm_hook_does_not_cause_a_rollback_to_a_compromised_ve
         await expose(hooked.control)
     hooked.party.refuses.add(HookAction.CONFIRM)
     await hooked.start()
-    await hooked.acknowledge(20, step_s=60)
-    assert hooked.fetch_rotation.step == RotationStep.FAILED
+    await hooked.carry_out(20, step_s=60)
+    assert hooked.rotation.step == RotationStep.FAILED
     assert hooked.secret.primary.number == primary
     assert hooked.value() in hooked.party.accepted
     owed = [
@@ -305,7 +305,7 @@ async def test_old_password_stays_valid_by_default_while_another_team_uses_it(ho
     if protect is not None:
         await protect(lab)
     await hooked.start()
-    await hooked.acknowledge()
+    await hooked.carry_out()
     assert (b"first" in hooked.party.accepted) is (protect is None)
     assert bool(list_pin_findings(lab)) is (protect is not None)
 
@@ -321,7 +321,7 @@ async def test_team_is_warned_while_its_service_pins_a_revoked_secret_version(ho
     await lab.create_service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)
     await let_owner_decide(lab)
     await hooked.start()
-    await hooked.acknowledge()
+    await hooked.carry_out()
     (named,) = list_pin_findings(lab)
     assert named.startswith("service trial pins version 1 of secret db, which was revoked")
     (counted,) = list_pin_findings(lab, "blue")
@@ -336,9 +336,9 @@ async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
     await lab.create_service("trial", "db", labels=RED, uid=21_001, update=ROLLS_BACK)
     await lab.run_rounds(lab.duty())
     await hooked.start()
-    await hooked.acknowledge(5)
+    await hooked.carry_out(5)
     await lab.report_mounted("trial", hooked.node_id, {"db": 1}, error="no space")
-    await hooked.acknowledge(2)
+    await hooked.carry_out(2)
     assert hooked.secret.primary.number == 1
-    assert rotation.STOPPED_BY_OTHERS in hooked.fetch_rotation.error
+    assert rotation.STOPPED_BY_OTHERS in hooked.rotation.error
     assert "secret update db --owner-decides" in hooked.inspect_rotation()["rotation"]["error"]

@@ -138,7 +138,7 @@ async def test_rotation_without_a_hook_does_not_wait_for_a_program_that_could_no
 ):
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     await rotate(rotating, "no program handles SIGHUP")
-    assert rotating.fetch_rotation.step == "done"
+    assert rotating.rotation.step == "done"
 
 
 async def test_old_password_stays_valid_until_a_crashed_application_runs_again(rotating):
@@ -213,7 +213,7 @@ async def test_rollout_continues_if_an_application_crashes_after_being_updated_s
     await lab.set_node_state(other, NodeState.DOWN)
     await rotate(rotating, "")
     await report(rotating, RESTART_FAILED)
-    assert lab.view.rollouts[rotating.fetch_rotation.rollout].record.state == "running"
+    assert lab.view.rollouts[rotating.rotation.rollout].record.state == "running"
 
 
 @pytest.mark.threat("T-198")
