@@ -125,21 +125,21 @@ def test_secret_names_that_differ_only_in_case_are_refused(cluster: RunningClust
 def test_service_pinned_to_a_secret_version_keeps_that_version_through_rotations(
     cluster: RunningCluster,
 ):
-    cluster.create_secret("numbered", b"v1")
+    cluster.create_secret("numbered", b"value 1")
     pinned = [{"source": "numbered", "target": "pin", "version": 1}, {"source": "numbered"}]
     draft = {"name": "pins", "uid": 21_040, "gid": 21_040, "references": pinned}
     cluster.wait_rollout(cluster.ok("POST", "/v1/services", draft)["rollout"])
-    assert cluster.rotate("numbered", b"v2") == 2
-    assert cluster.rotate("numbered", b"v3") == 3
+    assert cluster.rotate("numbered", b"value 2") == 2
+    assert cluster.rotate("numbered", b"value 3") == 3
     (holder,) = [agent for agent in cluster.agents if agent.read("pins", "pin")]
-    assert holder.read("pins", "pin") == b"v1"
-    assert holder.read("pins", "numbered") == b"v3"
+    assert holder.read("pins", "pin") == b"value 1"
+    assert holder.read("pins", "numbered") == b"value 3"
     shown = cluster.ok("GET", "/v1/secrets/numbered")
     assert [v["number"] for v in shown["versions"]] == [1, 2, 3]
     states = {v["number"]: v["state"] for v in shown["versions"]}
     assert states[3] == "primary"
     assert set(states.values()) <= {"primary", "active", "retired"}
-    assert "v3" not in str(shown)
+    assert "value 3" not in str(shown)
 
 
 def test_largest_value_is_delivered_and_larger_or_empty_values_are_refused(
