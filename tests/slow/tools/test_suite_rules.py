@@ -158,8 +158,8 @@ def test_concurrent_runs_get_different_ports() -> None:
     """
     program = (
         "import runpy, sys; ports = runpy.run_path(sys.argv[1]); "
-        "labs = [ports['lab_ports']() for _ in range(10)]; "
-        "print(*ports['free_ports'](450), *labs, flush=True); sys.stdin.read()"
+        "labs = [ports['reserve_port_range']() for _ in range(10)]; "
+        "print(*ports['find_free_ports'](450), *labs, flush=True); sys.stdin.read()"
     )
     argv = [sys.executable, "-I", "-c", program, ports.__file__]
     given = []
