@@ -25,9 +25,9 @@ from tests.harness.containers.example import (
     ROOT,
     SECRET,
     find_container,
-    ok,
     remove_example,
     run_on_host,
+    run_successfully,
     start_example,
     wait_until,
 )  # fmt: skip
@@ -62,17 +62,17 @@ def main() -> int:
     start_example()
     (LAB / EXAMPLE / "files.yml").write_text(FILES)
     (LAB / EXAMPLE / "db-password").write_text("not-generated")
-    ok("docker compose down --volumes --timeout 2\n")
+    run_successfully("docker compose down --volumes --timeout 2\n")
     own, files = [], []
     for _ in range(ROUNDS):
         own.append(time_compose_up("docker compose"))
         files.append(time_compose_up("docker compose -f files.yml"))
-    ok("docker compose up -d db\n")
+    run_successfully("docker compose up -d db\n")
     rotations = [time_rotation() for _ in range(ROUNDS)]
     show_times("`up` to a ready PostgreSQL, driver: strongroom", own)
     show_times("`up` to a ready PostgreSQL, Docker's secrets from files", files)
     show_times("`secret rotate` to the file in the running container", rotations)
-    ok("docker compose down --volumes --timeout 2\n")
+    run_successfully("docker compose down --volumes --timeout 2\n")
     boots = measure_agent_in_container()
     remove_example()
     local = boot.measure_boots(boot.VOLUMES)
@@ -90,7 +90,7 @@ def measure_agent_in_container() -> dict[str, boot.BootTimes]:
     """
     what = "volumes, agent in a container"
     found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
-    ok(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")
+    run_successfully(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")
     SPEC.unlink()
     found[f"2 {what}, no {SPEC.name}"] = boot.measure_boots(2, "db", rounds=1)
     return found
@@ -117,11 +117,11 @@ def show_boots(what: str, boots: boot.BootTimes, local: boot.BootTimes) -> None:
 def time_compose_up(compose: str) -> float:
     """Return the seconds from `compose up` until PostgreSQL is ready; then remove the project."""
     began = time.time()
-    ok(f"{compose} up -d db\n")
+    run_successfully(f"{compose} up -d db\n")
     wait_until(lambda: read_ready_time() is not None, "the database is ready")
     ready = read_ready_time()
     assert ready is not None
-    ok(f"{compose} down --volumes --timeout 2\n")
+    run_successfully(f"{compose} down --volumes --timeout 2\n")
     return ready - began
 
 
@@ -136,7 +136,7 @@ def read_ready_time() -> float | None:
 
 def time_rotation() -> float:
     """Return the seconds from `secret rotate` until the running container reads the new value."""
-    seen, began = ok(
+    seen, began = run_successfully(
         f"docker exec {find_container('db')} bash -c '{WATCH}' >seen &\n"
         "sleep 1\n"
         f"docker exec {find_container('operator', CLUSTER)} sh -c '{ROTATE}' >began\n"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.distances import HANDSHAKE
-from bench.requests import PUT, UNUSED_PREFIX, engine_socket
+from bench.requests import PUT, UNUSED_PREFIX, get_engine_socket
 from bench.rows import Row
 from bench.testbed import VALUE_BYTES, Testbed
 from strongroom.cluster.engine import etcd_pb2 as pb
@@ -26,7 +26,7 @@ READ: Final = "raw engine read by the quorum"
 def measure_floors(testbed: Testbed) -> list[Row]:
     """Time fsyncs, TLS handshakes and quorum reads, and return a row for each."""
     leader = testbed.cluster.leader()
-    read = asyncio.run(_time_engine_reads(engine_socket(leader)))
+    read = asyncio.run(_time_engine_reads(get_engine_socket(leader)))
     return [
         Row.of(FSYNC, "ms", _time_fsyncs(testbed)),
         Row.of(HANDSHAKE, "ms", _time_handshakes(), note="processor time, in one process"),

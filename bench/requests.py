@@ -97,7 +97,7 @@ def _run_rounds(
 # --- the raw engine -----------------------------------------------------------------------------
 
 
-def engine_socket(manager: ManagerProcess) -> Path:
+def get_engine_socket(manager: ManagerProcess) -> Path:
     """Return the socket of a manager's etcd member."""
     return manager.base / "run" / "engine" / f"{manager.name}.sock:0"
 
@@ -107,7 +107,7 @@ def measure_raw_puts(manager: ManagerProcess, count: int, callers: int, together
 
     `together` is the number of puts in each transaction.
     """
-    return asyncio.run(_measure_raw_puts(engine_socket(manager), count, callers, together))
+    return asyncio.run(_measure_raw_puts(get_engine_socket(manager), count, callers, together))
 
 
 async def _measure_raw_puts(socket: Path, count: int, callers: int, together: int) -> float:
@@ -142,7 +142,7 @@ def fetch_raft_term(manager: ManagerProcess) -> int:
     """Return etcd's raft term, which rises with each election."""
 
     async def ask() -> int:
-        channel = EtcdChannel(engine_socket(manager))
+        channel = EtcdChannel(get_engine_socket(manager))
         status = await channel.ask(STATUS, pb.StatusRequest())
         await channel.close()
         return status.header.raft_term

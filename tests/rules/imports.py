@@ -6,14 +6,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 
-def imported_modules(module: ast.Module, *, for_types_too: bool = True) -> Iterator[str]:
+def list_imported_modules(module: ast.Module, *, for_types_too: bool = True) -> Iterator[str]:
     """Yield the dotted names that `module` imports.
 
     `from a import b` yields `a.b`, since b may be a module. `for_types_too=False` leaves out what
     only a type checker imports.
     """
     skipped = set() if for_types_too else _type_checking_nodes(module)
-    for node in nodes_of(module, ast.Import, ast.ImportFrom):
+    for node in find_nodes(module, ast.Import, ast.ImportFrom):
         if node in skipped:
             continue
         match node:
@@ -30,7 +30,7 @@ def is_within(name: str, package: str) -> bool:
     return name == package or name.startswith(package + ".")
 
 
-def nodes_of(module: ast.Module, *kinds: type[ast.AST]) -> list[ast.AST]:
+def find_nodes(module: ast.Module, *kinds: type[ast.AST]) -> list[ast.AST]:
     """Return the AST nodes of the given types in `module`. Each module is traversed only once."""
     return [node for kind in kinds for node in _nodes_by_kind(module)[kind]]
 
@@ -47,7 +47,7 @@ def _nodes_by_kind(module: ast.Module) -> dict[type[ast.AST], list[ast.AST]]:
 def _type_checking_nodes(module: ast.Module) -> set[ast.AST]:
     return {
         inner
-        for node in nodes_of(module, ast.If)
+        for node in find_nodes(module, ast.If)
         if ast.unparse(node.test).endswith("TYPE_CHECKING")
         for statement in node.body
         for inner in ast.walk(statement)

@@ -7,7 +7,7 @@ from graphlib import CycleError, TopologicalSorter
 
 import pytest
 
-from tests.rules.imports import imported_modules
+from tests.rules.imports import list_imported_modules
 
 
 def find_cycle(modules: Mapping[str, ast.Module]) -> list[str]:
@@ -18,7 +18,7 @@ def find_cycle(modules: Mapping[str, ast.Module]) -> list[str]:
     }
     graph = TopologicalSorter()
     for path, module in modules.items():
-        for name in imported_modules(module):
+        for name in list_imported_modules(module):
             if imported := paths.get(name) or paths.get(name.rpartition(".")[0]):
                 graph.add(path, imported)
     try:

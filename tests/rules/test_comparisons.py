@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 
 import pytest
 
-from tests.rules.imports import nodes_of
+from tests.rules.imports import find_nodes
 
 pytestmark = pytest.mark.threat("T-11")
 
@@ -76,7 +76,7 @@ ALLOWED = {
 
 def find_unsafe_comparisons(module: ast.Module) -> Iterator[str]:
     """Yield each `==`, `in` or `match` with an operand that is named like a token or a digest."""
-    for node in nodes_of(module, ast.Compare, ast.Match):
+    for node in find_nodes(module, ast.Compare, ast.Match):
         match node:
             case ast.Compare() if any(isinstance(operator, _BY_VALUE) for operator in node.ops):
                 sides = [node.left, *node.comparators]

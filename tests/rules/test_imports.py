@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 
 import pytest
 
-from tests.rules.imports import imported_modules, is_within, nodes_of
+from tests.rules.imports import find_nodes, is_within, list_imported_modules
 
 Modules = Mapping[str, ast.Module]
 
@@ -37,7 +37,7 @@ def find_unshared_imports(module: ast.Module) -> list[str]:
     """Return a module's imports from `strongroom.cluster` that are forbidden in the agent."""
     return [
         name
-        for name in imported_modules(module)
+        for name in list_imported_modules(module)
         if is_within(name, "strongroom.cluster")
         and not any(is_within(name, shared) for shared in SHARED_WITH_THE_AGENT)
     ]
@@ -47,7 +47,7 @@ def test_agent_imports_only_allowlisted_modules_from_the_cluster_package(modules
     agent = {path: module for path, module in modules.items() if path.startswith("agent/")}
     strays = [f"{path}: {name}" for path in agent for name in find_unshared_imports(agent[path])]
     assert strays == []
-    imported = {name for module in agent.values() for name in imported_modules(module)}
+    imported = {name for module in agent.values() for name in list_imported_modules(module)}
     for shared in SHARED_WITH_THE_AGENT:
         assert any(is_within(name, shared) for name in imported), f"{shared} is not used"
 
@@ -70,7 +70,7 @@ def test_internal_imports_use_the_strongroom_package_prefix(modules: Modules) ->
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
-        for name in imported_modules(module)
+        for name in list_imported_modules(module)
         if is_within(name, "cluster") or is_within(name, "agent")
     ]
     assert strays == []
@@ -91,7 +91,7 @@ def list_cryptography_imports(module: ast.Module) -> list[str]:
     """Return a module's imports from `cryptography`, except certificate and key types."""
     return [
         name
-        for name in imported_modules(module, for_types_too=False)
+        for name in list_imported_modules(module, for_types_too=False)
         if is_within(name, "cryptography")
         and not any(is_within(name, allowed) for allowed in CERTIFICATE_TYPES)
     ]
@@ -101,7 +101,7 @@ def list_curve_calls(module: ast.Module) -> list[str]:
     """Return the uses of the elliptic curve module `ec`, except its key types."""
     return [
         ast.unparse(node)
-        for node in nodes_of(module, ast.Attribute)
+        for node in find_nodes(module, ast.Attribute)
         if getattr(node.value, "id", "") == "ec" and node.attr not in KEY_TYPES
     ]
 
@@ -124,7 +124,7 @@ def test_sources_of_randomness_are_imported_by_only_one_designated_module(module
         f"{path}: {name}"
         for path, module in modules.items()
         if path != "cluster/host/system.py"
-        for name in imported_modules(module)
+        for name in list_imported_modules(module)
         if any(is_within(name, source) for source in ("random", "secrets", "uuid"))
         and name != "uuid.UUID"  # only reads and writes them
     ]
@@ -161,8 +161,8 @@ def test_import_scanner_finds_imports_inside_functions() -> None:
         "if TYPE_CHECKING:\n    import ssl\n"
         "def late():\n    from os import path\n"
     )
-    assert set(imported_modules(module)) == {"typing.TYPE_CHECKING", "ssl", "os.path"}
-    assert set(imported_modules(module, for_types_too=False)) == {
+    assert set(list_imported_modules(module)) == {"typing.TYPE_CHECKING", "ssl", "os.path"}
+    assert set(list_imported_modules(module, for_types_too=False)) == {
         "typing.TYPE_CHECKING",
         "os.path",
     }

@@ -4,7 +4,7 @@ import ast
 import inspect
 import pkgutil
 
-from tests.rules.imports import imported_modules
+from tests.rules.imports import list_imported_modules
 
 DOCUMENTED = {"_asdict", "_exit", "_fields", "_replace"}
 """Names in `os` and in named tuples that are public despite their underscore."""
@@ -52,7 +52,7 @@ def list_used(nodes):
 
 def list_ancestors(node, module, classes):
     """Yield a class's ancestors: Strongroom's as AST nodes, and others as class objects."""
-    imported = {name.rpartition(".")[2]: name for name in imported_modules(module)}
+    imported = {name.rpartition(".")[2]: name for name in list_imported_modules(module)}
     for base in node.bases:
         first, dot, rest = ast.unparse(base).partition("[")[0].partition(".")
         name = imported.get(first, "strongroom") + dot + rest
@@ -83,7 +83,9 @@ def find_foreign_names(modules):
                 classes.setdefault(node.name, []).append((node, module))
     for path, module in modules.items():
         used = set(list_used(nodes[path])) - set(list_defined(nodes[path]))
-        imported = [name for name in imported_modules(module) if not name.startswith("strongroom")]
+        imported = [
+            name for name in list_imported_modules(module) if not name.startswith("strongroom")
+        ]
         names = {word for name in imported for word in name.split(".")}
         for node in (node for node in nodes[path] if isinstance(node, ast.ClassDef)):
             defined = set(list_defined(ast.walk(node)))

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.rules.imports import nodes_of
+from tests.rules.imports import find_nodes
 
 Modules = Mapping[str, ast.Module]
 
@@ -231,7 +231,7 @@ def reveals(module: ast.Module) -> bool:
     return any(
         (isinstance(node, ast.Attribute) and node.attr == "reveal")
         or (isinstance(node, ast.Constant) and node.value == "reveal")
-        for node in nodes_of(module, ast.Attribute, ast.Constant)
+        for node in find_nodes(module, ast.Attribute, ast.Constant)
     )
 
 
@@ -243,7 +243,7 @@ def list_imported(node: ast.ImportFrom) -> set[str]:
 
 def takes(module: ast.Module, names: set[str]) -> bool:
     """Return whether the module reads an attribute with one of the names, or imports one."""
-    for node in nodes_of(module, ast.Attribute, ast.ImportFrom, ast.MatchClass, ast.Call):
+    for node in find_nodes(module, ast.Attribute, ast.ImportFrom, ast.MatchClass, ast.Call):
         match node:
             case ast.Attribute(attr=name, ctx=ast.Load()) if name in names:
                 if ast.unparse(node) not in NOT_A_KEY:
@@ -299,7 +299,7 @@ def test_only_the_secret_bytes_class_accesses_its_private_buffer(modules: Module
     strays = {
         path
         for path, module in modules.items()
-        for node in nodes_of(module, ast.Attribute)
+        for node in find_nodes(module, ast.Attribute)
         if node.attr == "_buffer"
     }
     assert strays == MAY_TOUCH_THE_BUFFER

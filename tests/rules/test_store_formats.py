@@ -6,7 +6,7 @@ import re
 import pytest
 
 from strongroom.cluster.store.records.codec import FORMAT_OF
-from tests.rules.imports import nodes_of
+from tests.rules.imports import find_nodes
 
 DEFINITIONS = {"cluster/seal/keyring.py", "cluster/store/records/codec.py"}
 NUMBERED = {
@@ -28,16 +28,16 @@ def get_name(node):
 
 
 def list_arguments(module, function, position):
-    calls = nodes_of(module, ast.Call)
+    calls = find_nodes(module, ast.Call)
     return [call.args[position] for call in calls if get_name(call.func) == function]
 
 
 def list_format_numbers(module):
     """Return the constants in `module` that serve as store format versions, such as `FORMAT_2`."""
-    names = nodes_of(module, ast.Name, ast.Attribute)
+    names = find_nodes(module, ast.Name, ast.Attribute)
     nodes = {node for node in names if re.fullmatch(r"FORMAT_\d+", get_name(node))}
     nodes.update(list_arguments(module, "require_format", 1))
-    for comparison in nodes_of(module, ast.Compare):
+    for comparison in find_nodes(module, ast.Compare):
         sides = (comparison.left, *comparison.comparators)
         if any(STORE_FORMAT.search(ast.unparse(side)) for side in sides):
             nodes.update(sides)

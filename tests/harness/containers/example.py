@@ -105,7 +105,7 @@ def run_on_host(
     )
 
 
-def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -> str:
+def run_successfully(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -> str:
     done = run_on_host(script, as_root=as_root, directory=directory)
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout
@@ -113,7 +113,7 @@ def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -
 
 def run_strongroom(command: str) -> str:
     """Run `strongroom COMMAND` on the Docker host, assert success, and return its output."""
-    return ok(f"strongroom {command}\n")
+    return run_successfully(f"strongroom {command}\n")
 
 
 def find_container(service: str, project: str = PROJECT) -> str:
@@ -152,7 +152,7 @@ def read_start_commands() -> list[str]:
 
 def run_manual_section(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
     """Run the commands of a section of the manual, and return their output."""
-    return ok("\n".join(read_section_commands(place)), directory=directory)
+    return run_successfully("\n".join(read_section_commands(place)), directory=directory)
 
 
 def read_compose_logs() -> str:
@@ -178,7 +178,7 @@ def prepare_user() -> None:
     settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *read_engine_settings())
     (LAB / EXAMPLE / ".env").write_text("\n".join(settings) + "\n")
     # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
-    ok(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
+    run_successfully(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
 
 
 def start_example() -> None:
@@ -186,14 +186,14 @@ def start_example() -> None:
     prepare_user()
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/harness/containers/database"
-    ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    ok("\n".join(["cd ../../..", *read_start_commands()]))
+    run_successfully(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
+    run_successfully("\n".join(["cd ../../..", *read_start_commands()]))
     run_manual_section("compose#example-nextcloud", LAB / EXAMPLE)
 
 
 def remove_cluster() -> None:
     """Remove all containers and volumes, and restart Docker so that it forgets the plugin."""
-    ok("rm -rf ~/.config")
+    run_successfully("rm -rf ~/.config")
     DockerHost().remove()
     (LAB / EXAMPLE / "strongroom.unlock").unlink(missing_ok=True)
 
@@ -206,9 +206,13 @@ def remove_example() -> None:
 
 
 def list_project_containers(project: str) -> set[str]:
-    return set(ok(f"docker ps -q --filter label=com.docker.compose.project={project}").split())
+    return set(
+        run_successfully(
+            f"docker ps -q --filter label=com.docker.compose.project={project}"
+        ).split()
+    )
 
 
 def assert_rotation_arrives(value: str) -> None:
-    ok(f"printf {value} | strongroom secret rotate admin-password")
+    run_successfully(f"printf {value} | strongroom secret rotate admin-password")
     assert run_in_container("web", "cat /run/secrets/admin-password") == value

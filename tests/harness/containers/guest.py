@@ -8,8 +8,8 @@ from tests.harness.containers.example import (
     LAB,
     SMALL_CLUSTER,
     find_container,
-    ok,
     run_on_host,
+    run_successfully,
     wait_until,
 )
 
@@ -21,7 +21,7 @@ RUN = "docker run --network none --volume app:/run/secrets"
 
 def run_in_cluster_dir(*commands: str) -> str:
     """Run commands in the small cluster's directory, assert success, and return all output."""
-    return ok("\n".join(["exec 2>&1", *commands]), directory=LAB / SMALL_CLUSTER)
+    return run_successfully("\n".join(["exec 2>&1", *commands]), directory=LAB / SMALL_CLUSTER)
 
 
 def try_in_cluster_dir(command: str) -> subprocess.CompletedProcess[str]:

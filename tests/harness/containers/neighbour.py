@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.harness.containers.example import ROOT, ok
+from tests.harness.containers.example import ROOT, run_successfully
 from tests.harness.containers.machine import DockerHost
 
 DIRECTORY = ROOT / "srv/neighbour"
@@ -45,7 +45,7 @@ def time_command(command: str) -> float:
     DIRECTORY.mkdir(exist_ok=True)
     (DIRECTORY / "compose.yaml").write_text(COMPOSE.replace("BASE_IMAGE", os.environ["BASE_IMAGE"]))
     began = time.monotonic()
-    ok(command, as_root=True, directory=DIRECTORY)
+    run_successfully(command, as_root=True, directory=DIRECTORY)
     return time.monotonic() - began
 
 

@@ -16,8 +16,8 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     SMALL_CLUSTER,
-    ok,
     run_on_host,
+    run_successfully,
     wait_until,
 )
 
@@ -84,8 +84,10 @@ class Shop:
         """The name of the database to which the client is expected to log in."""
         base = os.environ["DATABASE_IMAGE"]
         context = "../../../tests/harness/containers/database"
-        ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}")
-        ok("mkdir ~/shop ~/logins; : >~/logins/log")
+        run_successfully(
+            f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}"
+        )
+        run_successfully("mkdir ~/shop ~/logins; : >~/logins/log")
         self.write("compose.yaml", COMPOSE.replace("DATABASE_IMAGE", base))
         self.write("client.sh", CLIENT)
         self.write(".env", f"POSTGRES_PASSWORD={FIRST_PASSWORD}\nDB_NAME=shop\n")
@@ -95,7 +97,7 @@ class Shop:
 
     def type(self, *commands: str, directory: Path = DIRECTORY) -> str:
         """Run shell commands, assert that they succeed, and return stdout and stderr together."""
-        return ok(self._build_script(commands), directory=directory)
+        return run_successfully(self._build_script(commands), directory=directory)
 
     def run_in_cluster_dir(self, *commands: str) -> str:
         """Run commands in the small cluster's directory, and return their output."""

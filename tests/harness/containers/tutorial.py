@@ -10,8 +10,8 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     find_container,
-    ok,
     run_on_host,
+    run_successfully,
     wait_until,
 )
 from tests.harness.documentation.how_to_pages import read_page_commands
@@ -29,11 +29,11 @@ SCREEN_LINES = 24
 
 def follow_section(section: str) -> str:
     """Run the commands of a section of the tutorial, and return their output."""
-    return ok("\n".join(read_page_commands(f"{PAGE}#{section}")), directory=LAB)
+    return run_successfully("\n".join(read_page_commands(f"{PAGE}#{section}")), directory=LAB)
 
 
 def run_in_lab_container(service: str, command: str) -> str:
-    return ok(f"docker exec {find_container(service, 'strongroom')} {command}")
+    return run_successfully(f"docker exec {find_container(service, 'strongroom')} {command}")
 
 
 def list_keys_on_disk() -> list[str]:
@@ -66,7 +66,9 @@ def check_last_screen(output: str) -> dict[str, str]:
         assert not is_printed
         digests[service] = run_in_lab_container(service, f"sha256sum {file}")
     assert "The third party accepted twitter's last" in screen
-    assert ok(f"docker logs --tail 1 {find_container('twitter', 'strongroom')}").endswith(" 200\n")
+    assert run_successfully(
+        f"docker logs --tail 1 {find_container('twitter', 'strongroom')}"
+    ).endswith(" 200\n")
     assert count_ready_managers() == 3
     assert "The unlock key is saved in the volume lab-operator" in screen
     assert list_keys_on_disk() == ["strongroom_lab-operator"]
@@ -76,11 +78,13 @@ def check_last_screen(output: str) -> dict[str, str]:
 
 def open_page(command: str) -> None:
     """Start the web UI in a container, check that its login URL works, and remove the container."""
-    ok(command.replace(" run ", " run -d --name page "), directory=LAB)
-    wait_until(lambda: "/enter/" in ok("docker logs page 2>&1"), "the page has an address")
-    ((name, port, path),) = re.findall(ADDRESS, ok("docker logs page 2>&1"))
+    run_successfully(command.replace(" run ", " run -d --name page "), directory=LAB)
+    wait_until(
+        lambda: "/enter/" in run_successfully("docker logs page 2>&1"), "the page has an address"
+    )
+    ((name, port, path),) = re.findall(ADDRESS, run_successfully("docker logs page 2>&1"))
     visit = shlex.join(("python3", "-c", OPEN, "127.0.0.1", port, name, path))
-    assert ok(f"{visit}; docker rm -f page >&2") == "200\n"
+    assert run_successfully(f"{visit}; docker rm -f page >&2") == "200\n"
 
 
 def try_suggestions(output: str) -> None:
@@ -92,7 +96,7 @@ def try_suggestions(output: str) -> None:
     assert "kill m1" in without_manager[0]
     for commands in ([rotate], without_manager):
         before = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
-        ok("\n".join(commands), directory=LAB)
+        run_successfully("\n".join(commands), directory=LAB)
         assert run_in_lab_container("red", "sha256sum /run/secrets/red-password") != before
     wait_until(lambda: count_ready_managers() == 3, "m1 unlocks itself")
 
@@ -100,8 +104,8 @@ def try_suggestions(output: str) -> None:
 def follow_page() -> None:
     """Run the whole tutorial, and check the results that it promises."""
     demo, *look_at_files = read_page_commands(f"{PAGE}#start")
-    output = ok(demo, directory=LAB)
-    assert ok("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
+    output = run_successfully(demo, directory=LAB)
+    assert run_successfully("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
     for command in ("init", "join", "secret create red-password", "service create twitter"):
         assert f"$ strongroom {command} " in output
     first = check_last_screen(output)
@@ -115,7 +119,9 @@ def follow_page() -> None:
     again = check_last_screen(follow_section("stop-everything"))
     assert again["red"] == red
     assert again["blue"] == first["blue"]
-    ok("docker compose up -d --no-deps page", directory=LAB)  # it mounts the volume with the key
+    run_successfully(
+        "docker compose up -d --no-deps page", directory=LAB
+    )  # it mounts the volume with the key
     follow_section("clean-up")
     assert list_keys_on_disk() == []
 
@@ -124,7 +130,7 @@ def read_advice() -> list[str]:
     """Wait for the `bootstrap` container to succeed, and return the commands that it suggests."""
     script = """id=$(docker compose ps -aq bootstrap); code=$(docker wait $id)
         docker logs --since $(docker inspect --format '{{.State.StartedAt}}' $id) $id; exit $code"""
-    return list_commands(ok(script, directory=LAB))
+    return list_commands(run_successfully(script, directory=LAB))
 
 
 def start_without_demo() -> None:
@@ -139,4 +145,4 @@ def start_without_demo() -> None:
 
 def add_demo() -> None:
     """Run the demo in a lab that `compose up` started, as the `bootstrap` container suggests."""
-    check_last_screen(ok(read_advice()[-1], directory=LAB))
+    check_last_screen(run_successfully(read_advice()[-1], directory=LAB))

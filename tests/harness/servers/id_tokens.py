@@ -20,7 +20,7 @@ from tests.harness.servers.hook_endpoint import Authority
 CLIENT_ID: Final = "strongroom"
 
 
-def new_signer(kid: str = "first") -> Key:
+def generate_signer(kid: str = "first") -> Key:
     """Return a key that signs with ES256."""
     return ECKey.generate_key("P-256", {"kid": kid, "use": "sig", "alg": "ES256"})
 
@@ -67,7 +67,7 @@ class SigningProvider:
 
     issuer: str
     authorities: str
-    signers: list[Key] = field(default_factory=lambda: [new_signer()])
+    signers: list[Key] = field(default_factory=lambda: [generate_signer()])
     requested_paths: list[str] = field(default_factory=list)
     """The paths of all GET requests that the provider has received."""
     response_overrides: dict[str, tuple[int, bytes]] = field(default_factory=dict)

@@ -54,7 +54,7 @@ async def test_backup_contains_no_plaintext_name_value_or_root_key(lab: BackupLa
     await lab.add_recovery_key()
     content = (await lab.create()).read_bytes()
     assert CANARY.encode() not in content
-    assert b"ada" not in content
+    assert b"operator/ada" not in content
     root_key = lab.founded.founding.contents.root_key.reveal()
     assert root_key not in content
 

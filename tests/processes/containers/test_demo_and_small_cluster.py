@@ -11,11 +11,11 @@ from tests.harness.containers.example import (
     find_container,
     is_web_connected,
     list_project_containers,
-    ok,
     remove_example,
     run_in_container,
     run_manual_section,
     run_strongroom,
+    run_successfully,
     start_example,
     wait_until,
 )  # fmt: skip
@@ -31,10 +31,10 @@ def example() -> Iterator[None]:
 
 @pytest.mark.usefixtures("example")
 def test_demo_tutorial_works_without_affecting_another_cluster_on_the_same_docker() -> None:
-    containers, volumes = list_project_containers(CLUSTER), ok("docker volume ls -q")
+    containers, volumes = list_project_containers(CLUSTER), run_successfully("docker volume ls -q")
     tutorial.follow_page()
     assert list_project_containers(CLUSTER) == containers
-    assert ok("docker volume ls -q") == volumes
+    assert run_successfully("docker volume ls -q") == volumes
     assert_rotation_arrives("cluster-first")
 
 

@@ -24,7 +24,7 @@ from tests.harness.servers.database import (
 )
 from tests.harness.servers.postgresql import PostgreSQL, run_postgresql
 from tests.processes.e2e.database_rotation import Admits, on_postgresql, rotate
-from tests.search.stories.clock import clock_environment
+from tests.search.stories.clock import build_clock_environment
 
 
 @contextlib.contextmanager
@@ -171,7 +171,7 @@ def test_login_with_templated_database_url_never_fails_during_scheduled_rotation
         write_hook_config(cluster.base / "hooks", type="postgresql", **login)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
         clock, usual = cluster.base / "clock", cluster.env
-        cluster.env = usual | clock_environment(clock)
+        cluster.env = usual | build_clock_environment(clock)
         cluster.initialise(1)
         cluster.env = usual
         agent = cluster.add_agent()

@@ -22,7 +22,7 @@ def test_installed_cluster_rotates_secrets_after_a_systemd_unit_upgrade_and_a_re
         assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)
 
     commit = packages.RELEASES["0.4.0"]
-    unit = packages.git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
+    unit = packages.run_git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
     with new_owner() as owner:
         owner.type(owner.add_machine("m1", "10.0.0.1"), f"{FIRST_SETUP} --engine etcd")
         owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)

@@ -44,17 +44,17 @@ def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
     If `place` was replaced during the call, the call is repeated. An agent empties the files that
     it replaces, so the first result could be incomplete. Returns None if `place` does not exist.
     """
-    while (before := _identity(place)) is not None:
+    while (before := _read_identity(place)) is not None:
         try:
             content = read()
         except (FileNotFoundError, NotADirectoryError):
             content = None
-        if _identity(place) == before:
+        if _read_identity(place) == before:
             return content
     return None
 
 
-def _identity(place: Path) -> tuple[int, int] | None:
+def _read_identity(place: Path) -> tuple[int, int] | None:
     try:
         found = place.stat()
     except (FileNotFoundError, NotADirectoryError):

@@ -79,7 +79,7 @@ class Probe:
             if self._random.random() < 0.5:
                 self._held.clear()
                 highest = None
-            self._write("hello", manager=address, highest=_number(highest))
+            self._write("hello", manager=address, highest=_get_revision_number(highest))
             held = self._list_held()
             hello = wire.Hello(
                 (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys,
@@ -207,7 +207,11 @@ class Probe:
         # Drop unassigned versions, so that the manager must resend any that it assigns again.
         self._held &= {wire.VersionKey(secret_id, version) for _, secret_id, version in files}
         self._write(
-            kind, revision=revision.number, base=_number(base), files=files, missing=missing
+            kind,
+            revision=revision.number,
+            base=_get_revision_number(base),
+            files=files,
+            missing=missing,
         )
 
     def _write(self, kind: str, **more: object) -> None:
@@ -216,7 +220,7 @@ class Probe:
         self._output.flush()
 
 
-def _number(pair: wire.RevisionPair | None) -> int | None:
+def _get_revision_number(pair: wire.RevisionPair | None) -> int | None:
     return pair.number if pair is not None else None
 
 

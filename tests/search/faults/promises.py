@@ -165,16 +165,18 @@ def _check_canaries(was: Body | None, body: Body) -> Iterator[str]:
     """
     if was is None or body["policy"] is None or body["canary_passed"] or not is_holding(body):
         return
-    before = {_task(target) for target in was["targets"] if target["released_at"] is not None}
+    before = {
+        _get_task_key(target) for target in was["targets"] if target["released_at"] is not None
+    }
     started = [target for target in body["targets"] if target["released_at"] is not None]
-    new = [target for target in started if _task(target) not in before]
+    new = [target for target in started if _get_task_key(target) not in before]
     # A canary whose task is gone no longer counts, even if the task returns later.
     held = [target for target in started if target["state"] != "gone"]
     if new and len(held) > body["policy"]["canary"]:
         yield f"{len(held)} tasks have {body['name']}/{body['version']} before a canary passed"
 
 
-def _task(target: Body) -> tuple[str, str]:
+def _get_task_key(target: Body) -> tuple[str, str]:
     return target["service_id"], target["node_id"]
 
 

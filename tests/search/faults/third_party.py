@@ -153,7 +153,7 @@ def check_credentials(
             continue  # the accepted credentials are unknown before the first hook call
         if not any(
             credential.digest in accepted
-            for accepted in _accepted_between(hook_calls, credential.start, credential.end)
+            for accepted in _list_accepted_between(hook_calls, credential.start, credential.end)
         ):
             yield (
                 f"what a node was issued between {credential.start:.2f} and {credential.end:.2f} "
@@ -161,7 +161,7 @@ def check_credentials(
             )
 
 
-def _accepted_between(
+def _list_accepted_between(
     hook_calls: Sequence[Call], start: float, end: float
 ) -> Iterator[tuple[str, ...]]:
     """Yield each set of credentials that was accepted at some time between `start` and `end`."""

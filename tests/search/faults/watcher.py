@@ -43,7 +43,7 @@ class SealedLog:
         if batch.revision in self._seen:
             return
         self._seen.add(batch.revision)
-        changes = [[change.entry.key.hex(), _value(change)] for change in batch.changes]
+        changes = [[change.entry.key.hex(), _encode_value(change)] for change in batch.changes]
         self._output.write(json.dumps([time.monotonic(), batch.revision, changes]) + "\n")
         self._output.flush()
 
@@ -84,7 +84,7 @@ def _digest(change: Change) -> str:
     return "" if change.deleted else hashlib.sha256(change.entry.value).hexdigest()[:16]
 
 
-def _value(change: Change) -> str | None:
+def _encode_value(change: Change) -> str | None:
     return None if change.deleted else base64.b64encode(change.entry.value).decode()
 
 

@@ -296,12 +296,14 @@ class Actions:
     def read_secret(self, name: str) -> None:
         """Read a secret's newest version number."""
         operation = Operation(0, "", build_key("secret", name), "read")
-        self.client.run(operation, "GET", f"/v1/secrets/{name}", None, _newest_version)
+        self.client.run(operation, "GET", f"/v1/secrets/{name}", None, _read_newest_version)
 
     def roll_secret_back(self, name: str) -> None:
         """Roll a secret back to its previous primary version."""
         operation = Operation(0, "", build_key("secret", name), "restore")
-        self.client.run(operation, "POST", f"/v1/secrets/{name}/rollback", {}, _restored_version)
+        self.client.run(
+            operation, "POST", f"/v1/secrets/{name}/rollback", {}, _read_restored_version
+        )
 
     def churn_secret(self, name: str) -> None:
         """Create, rotate or remove the secret `name`, at random. No service uses this secret."""
@@ -333,7 +335,7 @@ class Actions:
             "POST",
             "/v1/issue",
             caller.build_request(service, secret),
-            _issued_to(caller),
+            _build_issue_reader(caller),
         )
 
     # --- services ---
@@ -342,7 +344,9 @@ class Actions:
         """Create a service."""
         tag = self._tag()
         operation = Operation(0, "", build_key("service", name), "create", tag)
-        self.client.run(operation, "POST", "/v1/services", build_draft(name, tag), _created_service)
+        self.client.run(
+            operation, "POST", "/v1/services", build_draft(name, tag), _read_created_service
+        )
 
     def update_service(self, name: str) -> None:
         """Change a service's `tag` label, usually with a compare-and-set on the spec number."""
@@ -353,17 +357,17 @@ class Actions:
         tag = self._tag()
         operation = Operation(0, "", build_key("service", name), "update", tag, expected)
         body = {"spec": build_draft(name, tag), "expected_spec_number": expected}
-        self.client.run(operation, "PUT", f"/v1/services/{name}", body, _spec_number)
+        self.client.run(operation, "PUT", f"/v1/services/{name}", body, _read_spec_number)
 
     def roll_back(self, name: str) -> None:
         """Roll a service back to its previous spec."""
         operation = Operation(0, "", build_key("service", name), "rollback")
-        self.client.run(operation, "POST", f"/v1/services/{name}/rollback", {}, _spec_number)
+        self.client.run(operation, "POST", f"/v1/services/{name}/rollback", {}, _read_spec_number)
 
     def read_service(self, name: str) -> ApiResponse | None:
         """Read a service."""
         operation = Operation(0, "", build_key("service", name), "read")
-        return self.client.run(operation, "GET", f"/v1/services/{name}", None, _service)
+        return self.client.run(operation, "GET", f"/v1/services/{name}", None, _read_service_result)
 
     def churn_service(self, name: str) -> None:
         """Create or remove a service."""
@@ -445,7 +449,7 @@ def extract_mark(content: bytes) -> str:
     return head.decode(errors="replace") if rest.endswith(b"\nend") else ""
 
 
-def _result(number: int | None, value: str = "") -> Operation:
+def _build_result(number: int | None, value: str = "") -> Operation:
     return Operation(0, "", "", "read", result=number, value=value)
 
 
@@ -454,37 +458,37 @@ def extract_version(response: ApiResponse) -> Operation:
 
     The number is returned in the `result` field of an `Operation`, as `Client.run` expects.
     """
-    return _result(int(response.body["version"]))
+    return _build_result(int(response.body["version"]))
 
 
-def _newest_version(response: ApiResponse) -> Operation:
-    return _result(max(int(version["number"]) for version in response.body["versions"]))
+def _read_newest_version(response: ApiResponse) -> Operation:
+    return _build_result(max(int(version["number"]) for version in response.body["versions"]))
 
 
-def _restored_version(response: ApiResponse) -> Operation:
-    return _result(int(response.body["version"]))
+def _read_restored_version(response: ApiResponse) -> Operation:
+    return _build_result(int(response.body["version"]))
 
 
-def _spec_number(response: ApiResponse) -> Operation:
-    return _result(int(response.body.get("spec_number", 1)))
+def _read_spec_number(response: ApiResponse) -> Operation:
+    return _build_result(int(response.body.get("spec_number", 1)))
 
 
-def _created_service(response: ApiResponse) -> Operation:
-    return _result(1, str(response.body["id"]))
+def _read_created_service(response: ApiResponse) -> Operation:
+    return _build_result(1, str(response.body["id"]))
 
 
-def _service(response: ApiResponse) -> Operation:
+def _read_service_result(response: ApiResponse) -> Operation:
     labels: Mapping[str, str] = response.body["spec"]["labels"]
-    return _result(int(response.body["spec_number"]), labels["tag"])
+    return _build_result(int(response.body["spec_number"]), labels["tag"])
 
 
 def _label(response: ApiResponse) -> Operation:
-    return _result(0, response.body["labels"].get("tag", ""))
+    return _build_result(0, response.body["labels"].get("tag", ""))
 
 
-def _issued_to(caller: IssueCaller) -> Callable[[ApiResponse], Operation]:
+def _build_issue_reader(caller: IssueCaller) -> Callable[[ApiResponse], Operation]:
     def issued(response: ApiResponse) -> Operation:
         value = caller.decrypt_value(response.content, response.headers["strongroom-envelope"])
-        return _result(int(response.headers["strongroom-version"]), extract_mark(value))
+        return _build_result(int(response.headers["strongroom-version"]), extract_mark(value))
 
     return issued

@@ -52,7 +52,7 @@ from tests.harness.fakes.entropy import SeededEntropy
 from tests.harness.servers.id_tokens import (
     build_claims,
     build_sign_on_record,
-    new_signer,
+    generate_signer,
     sign_id_token,
 )
 from tests.search.fuzz.messages import encode_example
@@ -228,7 +228,7 @@ _LEAVES: Final = (
     AUTHORITY.root_der,
     AUTHORITY.issue(Kind.SERVICE, "web", ttl=timedelta(minutes=1)).der,
 )
-_SIGNER: Final = new_signer()
+_SIGNER: Final = generate_signer()
 _ID_TOKEN: Final = sign_id_token(_SIGNER, build_claims("c4n4ry77", "a" * 64, 1.8e9)).encode()
 _USERINFO: Final = b'{"sub":"s","email":"c4n4ry77@x","email_verified":true,"a":{"b":["g"]}}'
 _KEYS: Final = msgspec.json.encode([_SIGNER.as_dict(private=False), {"kty": CANARY.decode()}])

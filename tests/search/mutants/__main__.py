@@ -21,7 +21,7 @@ from tests.search.mutants.mutations import Mutant
 from tests.search.mutants.trials import WALL_S, CannotJudge, open_trial
 
 COUNT: Final = 100
-MOST_SURVIVORS: Final = 5
+MAX_SURVIVORS: Final = 5
 
 
 def try_mutants(mutants: list[Mutant], seed: int, wall_s: float) -> Iterator[tuple[Mutant, str]]:
@@ -48,7 +48,7 @@ def judge(survivors: list[Mutant], tried: int, seed: int) -> int:
     """Print the result of testing `tried` mutants, and return the exit code.
 
     `survivors` are the mutants that no test detected. Those listed in `harmless.toml` are excused.
-    The code is 1 if more than `MOST_SURVIVORS` remain.
+    The code is 1 if more than `MAX_SURVIVORS` remain.
     """
     unexcused = targets.list_unexcused(survivors)
     for mutant in unexcused:
@@ -56,9 +56,9 @@ def judge(survivors: list[Mutant], tried: int, seed: int) -> int:
     _say(
         f"\nSEED={seed}: {tried - len(survivors)} of {tried} killed, "
         f"{len(survivors) - len(unexcused)} harmless, {len(unexcused)} survived "
-        f"(at most {MOST_SURVIVORS} may)"
+        f"(at most {MAX_SURVIVORS} may)"
     )
-    return int(len(unexcused) > MOST_SURVIVORS)
+    return int(len(unexcused) > MAX_SURVIVORS)
 
 
 def main(arguments: list[str]) -> int:

@@ -27,7 +27,7 @@ from tests.search.node_model.violations import Violation
 from tests.search.node_model.witnesses import ACCOUNTS, LEASES, TIMEOUT_S
 
 _POLL_S: Final = 0.1
-_MOST_EVENTS: Final = 200
+_MAX_EVENTS: Final = 200
 _VOLUME_OPTIONS: Final = {
     "web": {"uid": str(ACCOUNTS["web"]), "gid": str(ACCOUNTS["owner"]), "mode": "0440"},
     "other": {},
@@ -151,7 +151,7 @@ class Node:
         self._events.appendleft(None)
         for number in self._connections:
             self._events += (Received(number, message) for message in self.manager.changes(number))
-        for _ in range(_MOST_EVENTS):
+        for _ in range(_MAX_EVENTS):
             self._accept_connections()
             if not self._events:
                 break

@@ -19,66 +19,68 @@ _REMOVAL: Final = "agent/mounts/removal.py"
 _TABLE: Final = "agent/mounts/table.py"
 
 
-def _bug(kind: str, file: str, old: str, new: str) -> Bug:
+def _build_bug(kind: str, file: str, old: str, new: str) -> Bug:
     return Bug(kind, ((file, old, new),))
 
 
 BUGS: Final = {
-    "socket-serves-lapsed-file-by-name": _bug(
+    "socket-serves-lapsed-file-by-name": _build_bug(
         "socket-serves-lapsed",
         "agent/workload/local_api.py",
         "            if self.may_serve(file):\n",
         "            if file.target != name:\n",
     ),
     # The faults of release 0.6.0.
-    "named-owner-admits-everybody": _bug(
+    "named-owner-admits-everybody": _build_bug(
         "outsider-reads",
         "agent/mounts/access.py",
         "entries[acl.GROUP, gid] = _ENTER",
         "entries[acl.OTHERS, acl.NO_ID] = _ENTER",
     ),
-    "detached-file-stays-in-old-set": _bug(
+    "detached-file-stays-in-old-set": _build_bug(
         "detached-in-old-set",
         _REMOVAL,
         "generations.erase(name, gone)",
         "generations.erase(name, ())",
     ),
-    "failed-update-detaches-nothing": _bug(
+    "failed-update-detaches-nothing": _build_bug(
         "detached-in-place",
         _TABLE,
         "detached.select_remaining(entry.service, wanted)",
         "entry.service",
     ),
-    "lease-covers-only-assigned-files": _bug(
+    "lease-covers-only-assigned-files": _build_bug(
         "lease-cancelled",
         "agent/session/detached.py",
         "or _choose_lease(file, newer.files)",
         "or replace(file, wipe_on_lease_loss=False)",
     ),
-    "open-waits-for-program": _bug("agent-blocks", _ERASING, "flags | os.O_NONBLOCK", "flags"),
+    "open-waits-for-program": _build_bug(
+        "agent-blocks", _ERASING, "flags | os.O_NONBLOCK", "flags"
+    ),
     # Mistakes that their repair invites.
-    "busy-file-is-never-emptied": _bug(
+    "busy-file-is-never-emptied": _build_bug(
         "descriptor-not-emptied", _ERASING, "self.busy.append(os.dup(file))", "pass"
     ),
-    "full-mount-loses-unrelated-files": _bug(
+    "full-mount-loses-unrelated-files": _build_bug(
         "file-missing", _REMOVAL, "reduce_in_place(file_set.carried,", "reduce_in_place((),"
     ),
-    "detaching-erases-whole-old-sets": _bug(
+    "detaching-erases-whole-old-sets": _build_bug(
         "minute-cut-short",
         _REMOVAL,
         "generations.erase(name, gone)",
         "generations.erase(name, held if gone else ())",
     ),
-    "key-stays-after-certificate-is-off": _bug(
+    "key-stays-after-certificate-is-off": _build_bug(
         "detached-in-old-set",
         "agent/session/detached.py",
         "earlier.certificate > newer.certificate or any(",
         "any(",
     ),
-    "lapse-sets-no-marker": _bug(
+    "lapse-sets-no-marker": _build_bug(
         "marker-missing", _TABLE, "complete: bool = False", "complete: bool = True"
     ),
-    "update-keeps-marker": _bug(
+    "update-keeps-marker": _build_bug(
         "marker-stays",
         _TABLE,
         "complete=service_id not in self._lapsed",
@@ -86,43 +88,43 @@ BUGS: Final = {
     ),
 }
 _RARE_BUGS: Final = {
-    "renewal-clears-marker": _bug(
+    "renewal-clears-marker": _build_bug(
         "marker-missing", "agent/mounts/file_sets.py", "complete=mount.is_complete", "complete=True"
     ),
-    "failed-update-keeps-certificate": _bug(
+    "failed-update-keeps-certificate": _build_bug(
         "detached-in-place", "agent/session/detached.py", " and wire.KEY_TARGET in targets", ""
     ),
-    "failed-volume-keeps-swapped-secret": _bug(
+    "failed-volume-keeps-swapped-secret": _build_bug(
         "lease-cancelled", _COPIES, " | (held & others)", ""
     ),
-    "failed-volume-keeps-removed-service": _bug(
+    "failed-volume-keeps-removed-service": _build_bug(
         "removed-readable", _COPIES, "    return held\n", "    pass\n"
     ),
-    "volume-outlasts-its-mount": _bug(
+    "volume-outlasts-its-mount": _build_bug(
         "lapsed-readable",
         "agent/features/volume_plugin/volumes.py",
         "has_lost or self._has_lost_swapped(service.service_id)",
         "has_lost",
     ),
-    "volume-loses-old-sets": _bug(
+    "volume-loses-old-sets": _build_bug(
         "minute-cut-short",
         _COPIES,
         "self._find_lost(name, service, swapped)",
         "generations.held(name)",
     ),
-    "repaired-service-waits": _bug(
+    "repaired-service-waits": _build_bug(
         "file-missing", "agent/session/session.py", "self._holdings.resume_changed(desired)", "pass"
     ),
-    "oldest-lease-counts": _bug(
+    "oldest-lease-counts": _build_bug(
         "minute-cut-short",
         _REMOVAL,
         "(file, name) for file in files}",
         "(file, name) for file in files} | remaining",
     ),
-    "lease-of-erased-file-counts": _bug(
+    "lease-of-erased-file-counts": _build_bug(
         "minute-cut-short", _TABLE, ".items() if name in present}", ".items()}"
     ),
-    "busy-file-changes-owner": _bug(
+    "busy-file-changes-owner": _build_bug(
         "descriptor-not-emptied",
         _ERASING,
         "self.busy.append(os.dup(file))",

@@ -28,7 +28,7 @@ AWAY_S: Final = 4.0
 _TIMEOUT_S: Final = 300.0
 
 
-def service_name(number: int) -> str:
+def format_service_name(number: int) -> str:
     """Return the name of the test service with this `number`, such as "service-0007"."""
     return f"service-{number:04}"
 
@@ -40,7 +40,7 @@ def build_service_draft(number: int, replicas: int, extra: str = "") -> dict[str
     """
     sources = [format_secret_name(number), *([extra] if extra else [])]
     return {
-        "name": service_name(number),
+        "name": format_service_name(number),
         "uid": FIRST_UID + number,
         "gid": FIRST_UID + number,
         "replicas": replicas,
@@ -141,7 +141,7 @@ class Churn:
         number = 1 + self._draw.randrange(self._options.services)
         extra = format_secret_name(self._options.services + 1) if self._draw.random() < 0.5 else ""
         draft = build_service_draft(number, self._options.replicas, extra)
-        self._cluster.ok("PUT", f"/v1/services/{service_name(number)}", {"spec": draft})
+        self._cluster.ok("PUT", f"/v1/services/{format_service_name(number)}", {"spec": draft})
 
     def _leave(self) -> None:
         """Stop some agents, rotate secrets for a few seconds, and restart those agents."""

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from bench.requests import engine_socket
+from bench.requests import get_engine_socket
 from strongroom.cluster.control.operations.contents import value_record
 from strongroom.cluster.control.rules.secrets.versions import first_version
 from strongroom.cluster.engine.etcd import EtcdEngine
@@ -63,7 +63,7 @@ def fill_store(
     times.
     """
     data = manager.base / "data"
-    engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
+    engine = get_engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
     words = [str(data), str(engine), str(first), str(count), str(seed), str(teams)]
     command = [sys.executable, "-m", "tests.search.scale.filling", *words]
     subprocess.run(command, input=unlock_key.encode(), check=True)

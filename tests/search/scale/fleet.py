@@ -38,7 +38,7 @@ from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.scale.directories import MOUNT, PREFIX, mount_tmpfs, remove_abandoned
 from tests.search.scale.joins import CALLERS, join_all
 from tests.search.scale.simulated_agent import SimulatedAgent, VersionLog
-from tests.search.scale.sources import SourceLoop, address_of, source_address
+from tests.search.scale.sources import SourceLoop, derive_loopback_address, source_address
 
 T = TypeVar("T")
 
@@ -294,7 +294,9 @@ class SimulatedFleet:
     def _begin(self, member: _Member) -> None:
         if member.task is not None:
             return
-        source_address.set(address_of(member.number))  # of this task and all that come from it
+        source_address.set(
+            derive_loopback_address(member.number)
+        )  # of this task and all that come from it
         entropy = SeededEntropy(self._seed * 1_000_003 + member.number)
         member.agent = SimulatedAgent(member.base, self._proof, member.witness, Clock(), entropy)
         member.stop = asyncio.Event()

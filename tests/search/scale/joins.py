@@ -20,7 +20,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import ProvenCluster, TrustBundle
 from tests.search.scale.calls import Call, Caller
-from tests.search.scale.sources import address_of, source_address
+from tests.search.scale.sources import derive_loopback_address, source_address
 
 CALLERS: Final = 16
 """The number of agents that join the cluster concurrently.
@@ -32,8 +32,8 @@ _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
 """The number of the first source address that is used for join requests.
 
-`address_of` turns such a number into an IP address. Lower numbers are reserved for the agents'
-sessions.
+`derive_loopback_address` turns such a number into an IP address. Lower numbers are reserved for
+the agents' sessions.
 """
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
@@ -105,7 +105,7 @@ class _Joiner:
         if self._caller is None or self._left == 0:
             if self._caller is not None:
                 await self._caller.close()
-            source_address.set(address_of(self._next_address))
+            source_address.set(derive_loopback_address(self._next_address))
             self._next_address, self._left = self._next_address + 1, _PER_ADDRESS
             context = client_context(self._bundle.control)
             self._caller = await Caller.connect(self._endpoint, context)

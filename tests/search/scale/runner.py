@@ -19,7 +19,7 @@ from tests.search.scale.churn import (
     Churn,
     build_global_draft,
     build_service_draft,
-    service_name,
+    format_service_name,
 )
 from tests.search.scale.filling import derive_value, fill_store, format_secret_name
 from tests.search.scale.findings import (
@@ -145,7 +145,7 @@ def _judge_files(
 
     Differences that remain after a timeout are added to `findings`.
     """
-    names = [EVERYWHERE, *(service_name(n) for n in range(1, options.services + 1))]
+    names = [EVERYWHERE, *(format_service_name(n) for n in range(1, options.services + 1))]
 
     def lacking() -> list[str]:
         wanted = _fetch_expected_files(cluster, names, options.seed)

@@ -29,7 +29,7 @@ class SourceLoop(uvloop.Loop):
         return await super().create_connection(*args, **kwargs)
 
 
-def address_of(number: int) -> str:
+def derive_loopback_address(number: int) -> str:
     """Return a loopback IP address that is unique to the non-negative integer `number`."""
     high, low = divmod(number, _PER_BYTE)
     higher, high = divmod(high, _PER_BYTE)

@@ -19,7 +19,7 @@ from tests.harness.clusters.running import (
 from tests.search.scale.directories import PREFIX, remove_abandoned
 from tests.search.scale.fleet import SimulatedFleet
 from tests.search.scale.simulated_agent import VersionLog
-from tests.search.scale.sources import SourceLoop, address_of, source_address
+from tests.search.scale.sources import SourceLoop, derive_loopback_address, source_address
 from tests.search.scale.spread import SpreadFleet
 
 SERVICE, SECRET = "everywhere", "credential"
@@ -45,7 +45,7 @@ def fleet(cluster: RunningCluster) -> Iterator[SimulatedFleet]:
 
 
 def test_agent_source_addresses_are_distinct_loopback_addresses() -> None:
-    addresses = {address_of(number) for number in range(150_000)}
+    addresses = {derive_loopback_address(number) for number in range(150_000)}
     assert len(addresses) == 150_000
     assert all(socket.inet_aton(address)[0] == 127 for address in addresses)
     assert "127.0.0.1" not in addresses
@@ -69,12 +69,16 @@ def test_connection_uses_source_address_set_by_its_asyncio_task() -> None:
             writer.close()
 
         async with server:
-            for address in (address_of(0), "", address_of(70_000)):
+            for address in (derive_loopback_address(0), "", derive_loopback_address(70_000)):
                 await asyncio.create_task(call(address))
         return peers
 
     with asyncio.Runner(loop_factory=SourceLoop) as runner:
-        assert runner.run(seen()) == [address_of(0), "127.0.0.1", address_of(70_000)]
+        assert runner.run(seen()) == [
+            derive_loopback_address(0),
+            "127.0.0.1",
+            derive_loopback_address(70_000),
+        ]
 
 
 def test_simulated_agent_records_only_the_first_delivery_time_of_a_secret_version() -> None:

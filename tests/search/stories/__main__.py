@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from tests.harness.clusters import preloaded
-from tests.search.stories.clock import clock_environment, is_clock_movable
+from tests.search.stories.clock import build_clock_environment, is_clock_movable
 from tests.search.stories.options import parse_options, prepare_product
 from tests.search.stories.planted import BUGS
 from tests.search.stories.process_stage import new_stage
@@ -45,7 +45,9 @@ def main(words: list[str]) -> int:
         place = Path(directory)
         argv = [prepare_product(options, BUGS, place), "-m", "tests.search.stories", *words]
         argv += ["--seed", str(options.seed), "--output", options.output.absolute()]
-        clock = [f"{name}={value}" for name, value in clock_environment(place / "clock").items()]
+        clock = [
+            f"{name}={value}" for name, value in build_clock_environment(place / "clock").items()
+        ]
         (place / "tmp").mkdir()
         environment = {**os.environ, "TMPDIR": str(place / "tmp")}
         isolated = [*_ISOLATE, "env", *clock, *argv]

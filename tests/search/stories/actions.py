@@ -76,7 +76,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     model, modelled = story.model, story.model.secrets[secret]
     require(modelled.hook or modelled.period_s)
     _require_delivered(story, modelled)
-    line = f"secret rotate {secret} --generate{_overlap_flag(overlap)}"
+    line = f"secret rotate {secret} --generate{_format_overlap_flag(overlap)}"
     operator = _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled):
         return
@@ -120,7 +120,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     require(value != "earlier" or len(history) > 1)
     typed = {"current": modelled.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
     typed = typed or f"typed-{story.next_number()}"
-    line = f"secret rotate {secret}{_overlap_flag(overlap)}"
+    line = f"secret rotate {secret}{_format_overlap_flag(overlap)}"
     operator = "admin" if modelled.hook else _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled, stdin=typed):
         return
@@ -251,7 +251,7 @@ def _is_overtaken(secret: Secret, output: str) -> bool:
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in output
 
 
-def _overlap_flag(overlap: str) -> str:
+def _format_overlap_flag(overlap: str) -> str:
     return "" if overlap == "default" else f" --overlap {overlap}"
 
 

@@ -10,7 +10,7 @@ from tests.harness.host.faketime import require_faketime
 _FILE = "FAKETIME_TIMESTAMP_FILE"
 
 
-def clock_environment(file: Path) -> dict[str, str]:
+def build_clock_environment(file: Path) -> dict[str, str]:
     """Return the environment variables that give a process a fake wall clock.
 
     The process reads the clock's offset from `file` whenever it asks for the time.
@@ -27,7 +27,7 @@ def clock_environment(file: Path) -> dict[str, str]:
 
 
 def is_clock_movable() -> bool:
-    """Return whether this process was started with `clock_environment`."""
+    """Return whether this process was started with `build_clock_environment`."""
     return _FILE in os.environ
 
 

@@ -10,7 +10,7 @@ from tests.search.stories.model import (
     note_refused_passwords,
 )
 from tests.search.stories.promises import find_violations
-from tests.search.stories.stage import initial_model
+from tests.search.stories.stage import build_initial_model
 
 
 def observe(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
@@ -21,7 +21,7 @@ def observe(now=0.0, db=("first-db",), logins=None, report=None, files=None, **c
 
     `files` overrides the contents of files, and `changes` overrides any field of the observation.
     """
-    model = initial_model(0.0)
+    model = build_initial_model(0.0)
     model.services[PLACED].nodes = ("n1",)
     contents = {
         (node, service, secret.name): db[-1] if secret.name == "db" else secret.value

@@ -26,7 +26,7 @@ def parse_options(
     add("--stories", type=int, default=0, help="play so many, however long it takes")
     add("--first", type=int, default=0, help="begin with this story of the seed")
     add("--steps", type=int, default=40, help="steps of each story")
-    add("--without", type=_action_names, default=[], help="leave these actions out: a,b")
+    add("--without", type=_parse_action_names, default=[], help="leave these actions out: a,b")
     add("--patience", type=float, default=60, help="seconds that a difference may last")
     add("--shrink", type=int, default=30, help="most replays to shorten a failure")
     add("--until", metavar="KIND", help="stop at the first violation of this kind, or `any`")
@@ -48,7 +48,7 @@ def parse_options(
     return options
 
 
-def _action_names(text: str) -> list[str]:
+def _parse_action_names(text: str) -> list[str]:
     if unknown := {*text.split(",")} - ACTIONS.keys():
         raise argparse.ArgumentTypeError(
             f"no action {unknown.pop()}; see tests/search/stories/actions.py"

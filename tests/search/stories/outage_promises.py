@@ -40,12 +40,12 @@ def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Plac
     for fault in model.outages.nodes.values():
         for place, content in fault.files.items():
             allowed[place] = {content}
-            if _lease_s(model, place):
+            if _get_lease_s(model, place):
                 allowed[place].add(None)
     return allowed
 
 
-def _lease_s(model: Model, place: Place) -> float:
+def _get_lease_s(model: Model, place: Place) -> float:
     service = model.services.get(place[1])
     return service.lease_s if service else 0.0
 
@@ -53,7 +53,7 @@ def _lease_s(model: Model, place: Place) -> float:
 def _check_interruptions(model: Model, seen: Observation) -> Iterator[Violation]:
     for node, service, secret, _ in model.references():
         place = node, service, secret.name
-        is_leased = bool(_lease_s(model, place))
+        is_leased = bool(_get_lease_s(model, place))
         # A task that moves may pass through any node.
         may_move = service == PLACED and model.outages.disturbed
         if place in seen.interrupted and not may_move and node not in model.outages.disturbed:
@@ -87,7 +87,7 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
         lasted_s = seen.monotonic_s - fault.since_s
         what = f"{name} is {fault.how} for {lasted_s:.0f} s"
         for place in fault.files if fault.how == "isolated" else ():
-            if place in seen.files and 0 < _lease_s(model, place) < lasted_s - _TICK_S:
+            if place in seen.files and 0 < _get_lease_s(model, place) < lasted_s - _TICK_S:
                 detail = f"{what}, and still has {'/'.join(place)}"
                 yield Violation("lease-outlived", detail, is_final=True)
         if lasted_s <= NOTICED_S or model.nodes[name].evicted:

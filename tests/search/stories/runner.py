@@ -18,7 +18,7 @@ from typing import Final
 
 from tests.search.stories.actions import ACTIONS
 from tests.search.stories.model import Violation
-from tests.search.stories.stage import Stage, initial_model
+from tests.search.stories.stage import Stage, build_initial_model
 from tests.search.stories.steps import Step, draw_steps, format_steps, parse_steps, shrink
 from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
@@ -156,7 +156,7 @@ class Runner:
             except Exception:  # noqa: BLE001  # a long run goes on, and fails at its end
                 return Outcome(violation=Violation("set-up-broke", traceback.format_exc()))
             outcome = Outcome(transcript=stage.transcript)
-            model = initial_model(time.time())
+            model = build_initial_model(time.time())
             story = Story(
                 stage, model, options.patience, bool(options.commit), ignored=options.ignore
             )

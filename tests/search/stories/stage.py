@@ -60,7 +60,7 @@ _SET_UP: Final = (
 )
 
 
-def initial_model(now: float) -> Model:
+def build_initial_model(now: float) -> Model:
     """Return the model of a cluster that was just set up."""
     scheduled = {"period_s": 3 * HOUR, "overlap_s": HOUR}
     settings: dict[str, dict[str, Any]] = {

@@ -99,7 +99,9 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
         story.run(f"service rm {name}", by=member)
         del model.services[name]
         return
-    line = f"service create {name} -l team={team} {_placement_flags(story, node)} --secret {secret}"
+    line = (
+        f"service create {name} -l team={team} {_format_placement(story, node)} --secret {secret}"
+    )
     if not model.allows(member, "use", model.secrets[secret].team):
         story.run(line, DENIED, 1, by=member)  # 1: "there is no secret you may use"
         return
@@ -127,13 +129,13 @@ def borrow_label(story: Story, team: str) -> None:
     node = _OWN_NODES[other]
     require(model.nodes[node].reserved_for != team and model.allows(member, "control", team))
     secret = next(name for name, owned in model.secrets.items() if owned.team == team)
-    line = f"service create tagged -l team={team} -l pool={other} {_placement_flags(story, node)}"
+    line = f"service create tagged -l team={team} -l pool={other} {_format_placement(story, node)}"
     if model.nodes[node].reserved_for is None:
         toggle_reservation(story, node, other)
         story.wait_until_stable()
     story.run_and_wait(f"{line} --secret {secret}", 0, DENIED, by=member)
 
 
-def _placement_flags(story: Story, node: str) -> str:
+def _format_placement(story: Story, node: str) -> str:
     require(not story.model.nodes[node].drained and not story.model.nodes[node].evicted)
     return f"--global --constraint node.name=={node}"

@@ -5,7 +5,7 @@ import pytest
 from tests.search.stories.model import Service
 from tests.search.stories.observations import advance_model, find_kinds, observe
 from tests.search.stories.outages import Fault
-from tests.search.stories.stage import initial_model
+from tests.search.stories.stage import build_initial_model
 
 TILL = ("n3", "till", "cache")
 M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)
@@ -13,7 +13,7 @@ M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)
 
 @pytest.fixture
 def model():
-    return advance_model(initial_model(0.0), observe())
+    return advance_model(build_initial_model(0.0), observe())
 
 
 def isolate_node(model, node, seen):

@@ -10,14 +10,14 @@ from tests.search.stories.model import (
 )
 from tests.search.stories.observations import advance_model, find_kinds, observe
 from tests.search.stories.recovery import Recovery
-from tests.search.stories.stage import initial_model
+from tests.search.stories.stage import build_initial_model
 
 OWED = "version 1 of secret db must still be revoked: a service pins it"
 
 
 @pytest.fixture
 def model():
-    return advance_model(initial_model(0.0), observe())
+    return advance_model(build_initial_model(0.0), observe())
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 from tests.search.stories.model import HOUR
 from tests.search.stories.observations import advance_model, find_kinds, observe
 from tests.search.stories.recovery import HeldFile, Recovery
-from tests.search.stories.stage import initial_model
+from tests.search.stories.stage import build_initial_model
 
 N1, N2 = ("n1", "web", "db"), ("n2", "web", "db")
 LOST = frozenset({(*N1, 2), (*N2, 2)})
@@ -23,7 +23,7 @@ def model():
 
     The nodes have version 2 of the secret `db`, which is missing from the backup.
     """
-    model = advance_model(initial_model(0.0), observe())
+    model = advance_model(build_initial_model(0.0), observe())
     files = {
         place: HeldFile(content, place[2], 1 + (place[2] == "db"), is_lost=place[2] == "db")
         for place, content in observe_restored().files.items()

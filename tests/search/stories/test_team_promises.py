@@ -4,7 +4,7 @@ import pytest
 
 from tests.search.stories.model import Service
 from tests.search.stories.observations import observe
-from tests.search.stories.stage import initial_model
+from tests.search.stories.stage import build_initial_model
 from tests.search.stories.team_promises import check_foreign_files
 
 GUEST = ("n1", "guest-red", "cache")
@@ -23,7 +23,7 @@ def is_violation(model, before, after):
 
 @pytest.fixture
 def model():
-    model = initial_model(0.0)
+    model = build_initial_model(0.0)
     model.services["pay"].nodes = ("n1",)
     model.services["batch"] = Service("blue", ("n1",), {"cache": None})
     return model

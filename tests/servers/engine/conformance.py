@@ -44,7 +44,7 @@ TIMEOUT_S = 60.0
 _numbers = itertools.count(1)
 
 
-def new_request_id() -> bytes:
+def generate_request_id() -> bytes:
     """Return a unique request id."""
     return next(_numbers).to_bytes(16, "big")
 
@@ -53,7 +53,7 @@ async def commit(
     engine: Engine, *operations: Operation, compares: Sequence[Compare] = ()
 ) -> Committed:
     """Commit the operations in one transaction, and fail the test if it does not commit."""
-    outcome = await engine.transact(new_request_id(), compares, operations)
+    outcome = await engine.transact(generate_request_id(), compares, operations)
     assert isinstance(outcome, Committed), outcome
     return outcome
 
@@ -80,7 +80,7 @@ async def increment(engine: Engine, key: bytes) -> int:
         found = await engine.read(key)
         compare = Absent(key) if found is None else Unchanged(key, found.mod_revision)
         value = b"1" if found is None else b"%d" % (int(found.value) + 1)
-        outcome = await engine.transact(new_request_id(), [compare], [Put(key, value)])
+        outcome = await engine.transact(generate_request_id(), [compare], [Put(key, value)])
         if isinstance(outcome, Committed):
             return outcome.revision
         assert isinstance(outcome, CompareFailed), outcome
@@ -126,8 +126,8 @@ class EngineConformance:
         assert [entry.key for entry in page.entries] == [b"\xff\xff"]
 
     async def test_absent_compare_fails_once_key_exists(self, engine: Engine) -> None:
-        first = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"one")])
-        second = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"two")])
+        first = await engine.transact(generate_request_id(), [Absent(b"k")], [Put(b"k", b"one")])
+        second = await engine.transact(generate_request_id(), [Absent(b"k")], [Put(b"k", b"two")])
         assert isinstance(first, Committed)
         assert second == CompareFailed((Entry(b"k", b"one", first.revision, first.revision),))
         assert (await read_existing(engine, b"k")).value == b"one"
@@ -138,7 +138,7 @@ class EngineConformance:
         old = await commit(engine, Put(b"k", b"one"))
         await commit(engine, Put(b"k", b"two"))
         compares = [Unchanged(b"k", old.revision), Unchanged(b"none", old.revision)]
-        outcome = await engine.transact(new_request_id(), compares, [Put(b"other", b"x")])
+        outcome = await engine.transact(generate_request_id(), compares, [Put(b"other", b"x")])
         assert outcome == CompareFailed((await read_existing(engine, b"k"), None))
         assert await engine.read(b"other") is None
 
@@ -147,7 +147,7 @@ class EngineConformance:
         await commit(engine, Delete(b"k"))
         new = await commit(engine, Put(b"k", b"same"))
         outcome = await engine.transact(
-            new_request_id(), [Unchanged(b"k", old.revision)], [Put(b"k", b"x")]
+            generate_request_id(), [Unchanged(b"k", old.revision)], [Put(b"k", b"x")]
         )
         assert outcome == CompareFailed((Entry(b"k", b"same", new.revision, new.revision),))
 
@@ -156,7 +156,7 @@ class EngineConformance:
     ) -> None:
         done = await commit(engine, Put(b"a", b"1"), Put(b"b", b"2"))
         compares: list[Compare] = [Unchanged(b"a", done.revision), Absent(b"c"), Absent(b"b")]
-        outcome = await engine.transact(new_request_id(), compares, [Delete(b"a")])
+        outcome = await engine.transact(generate_request_id(), compares, [Delete(b"a")])
         assert isinstance(outcome, CompareFailed)
         assert [entry and entry.value for entry in outcome.current] == [b"1", None, b"2"]
 
@@ -172,7 +172,7 @@ class EngineConformance:
         assert await engine.read(b"never") is None
 
     async def test_same_request_id_applies_once(self, engine: Engine) -> None:
-        once = new_request_id()
+        once = generate_request_id()
         first = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"1")])
         await commit(engine, Put(b"k", b"2"))
         again = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"1")])
@@ -182,7 +182,7 @@ class EngineConformance:
 
     async def test_failed_request_id_may_commit_when_sent_again(self, engine: Engine) -> None:
         await commit(engine, Put(b"k", b"1"))
-        once = new_request_id()
+        once = generate_request_id()
         failed = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"2")])
         await commit(engine, Delete(b"k"))
         then = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"2")])
@@ -190,7 +190,7 @@ class EngineConformance:
         assert isinstance(then, Committed)
 
     async def test_concurrent_requests_with_same_id_apply_once(self, engine: Engine) -> None:
-        once = new_request_id()
+        once = generate_request_id()
         outcomes = await asyncio.gather(
             *(engine.transact(once, [], [Put(b"k", b"v")]) for _ in range(8))
         )
@@ -199,14 +199,14 @@ class EngineConformance:
         assert (await read_existing(engine, b"k")).mod_revision == outcomes[0].revision
 
     async def test_request_cancelled_before_sending_never_commits(self, engine: Engine) -> None:
-        never = new_request_id()
+        never = generate_request_id()
         assert await engine.cancel(never) == Cancelled()
         assert await engine.transact(never, [], [Put(b"k", b"v")]) == CompareFailed(())
         assert await engine.cancel(never) == Cancelled()
         assert await engine.read(b"k") is None
 
     async def test_cancel_after_commit_returns_commit_revision(self, engine: Engine) -> None:
-        done = new_request_id()
+        done = generate_request_id()
         outcome = await engine.transact(done, [], [Put(b"k", b"v")])
         assert await engine.cancel(done) == outcome
         assert (await read_existing(engine, b"k")).value == b"v"
@@ -215,7 +215,7 @@ class EngineConformance:
         self, engine: Engine
     ) -> None:
         for number in range(20):
-            key, racing = b"race%d" % number, new_request_id()
+            key, racing = b"race%d" % number, generate_request_id()
             sent, result = await asyncio.gather(
                 engine.transact(racing, [], [Put(key, b"v")]), engine.cancel(racing)
             )
@@ -233,7 +233,7 @@ class EngineConformance:
         self, engine: Engine
     ) -> None:
         for number in range(20):
-            key, left = b"left%d" % number, new_request_id()
+            key, left = b"left%d" % number, generate_request_id()
             sending = asyncio.ensure_future(engine.transact(left, [], [Put(key, b"v")]))
             await asyncio.sleep(0.0005 * number)
             sending.cancel()
@@ -390,7 +390,7 @@ class EngineConformance:
             operations: list[Operation] = [
                 Put(key, b"%d" % number) if drawn[3] % 3 else Delete(key) for key in keys
             ]
-            outcome = await engine.transact(new_request_id(), [compare], operations)
+            outcome = await engine.transact(generate_request_id(), [compare], operations)
             holds = isinstance(compare, Unchanged) or known is None
             assert isinstance(outcome, Committed if holds else CompareFailed)
             if isinstance(outcome, Committed):
@@ -456,7 +456,7 @@ class EngineConformance:
         self, engine: Engine, operations: list[Operation]
     ) -> None:
         with pytest.raises(TransactionTooLarge):
-            await engine.transact(new_request_id(), [], operations)
+            await engine.transact(generate_request_id(), [], operations)
 
     async def test_the_largest_transactions_fit(self, engine: Engine) -> None:
         await commit(engine, *(Put(b"k%d" % n, b"") for n in range(MAX_OPERATIONS - 1)))
@@ -466,11 +466,11 @@ class EngineConformance:
     @pytest.mark.parametrize("key", [b"", bytes(MAX_KEY_BYTES + 1)], ids=["empty", "too long"])
     async def test_empty_or_too_long_key_is_refused(self, engine: Engine, key: bytes) -> None:
         with pytest.raises(InvalidRequest):
-            await engine.transact(new_request_id(), [], [Put(key, b"")])
+            await engine.transact(generate_request_id(), [], [Put(key, b"")])
 
     async def test_two_operations_on_same_key_are_refused(self, engine: Engine) -> None:
         with pytest.raises(InvalidRequest):
-            await engine.transact(new_request_id(), [], [Put(b"k", b"1"), Delete(b"k")])
+            await engine.transact(generate_request_id(), [], [Put(b"k", b"1"), Delete(b"k")])
 
     @pytest.mark.parametrize("size", [0, 15, 17])
     async def test_request_id_of_wrong_size_is_refused(self, engine: Engine, size: int) -> None:
@@ -499,7 +499,7 @@ class EngineConformance:
         former = await engine.campaign("alive", "former", 10, take_over=True)
         async with asyncio.timeout(30):
             current = await engine.campaign("alive", "current", 10, take_over=True)
-        late = await engine.transact(new_request_id(), [former.guard], [Put(b"k", b"late")])
+        late = await engine.transact(generate_request_id(), [former.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         await former.resign()
         assert await engine.holders() == {"alive": "current"}
@@ -510,10 +510,10 @@ class EngineConformance:
     async def test_guarded_write_fails_after_leader_resigns(self, engine: Engine) -> None:
         first = await engine.campaign("placement", "m1", 10)
         await first.resign()
-        late = await engine.transact(new_request_id(), [first.guard], [Put(b"k", b"late")])
+        late = await engine.transact(generate_request_id(), [first.guard], [Put(b"k", b"late")])
         assert late == CompareFailed((None,))
         second = await engine.campaign("placement", "m2", 10)
-        late = await engine.transact(new_request_id(), [first.guard], [Put(b"k", b"late")])
+        late = await engine.transact(generate_request_id(), [first.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         assert await engine.read(b"k") is None
         await commit(engine, Put(b"k", b"mine"), compares=[second.guard])

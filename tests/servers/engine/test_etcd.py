@@ -35,7 +35,7 @@ from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,
     commit,
-    new_request_id,
+    generate_request_id,
     read_batches,
     read_existing,
 )
@@ -93,7 +93,7 @@ async def test_watch_resumes_after_member_is_killed_and_restarted(member: Runnin
 
 async def test_without_etcd_reads_fail_and_write_outcome_is_unknown(tmp_path: Path) -> None:
     engine = await EtcdEngine.connect(tmp_path / "none.sock:0", Clock(), Entropy(), give_up_s=0.3)
-    outcome = await engine.transact(new_request_id(), [], [Put(b"k", b"v")])
+    outcome = await engine.transact(generate_request_id(), [], [Put(b"k", b"v")])
     assert isinstance(outcome, OutcomeUnknown)
     with pytest.raises(Unavailable, match="is not running"):
         await engine.read(b"k")
@@ -108,11 +108,11 @@ async def test_transaction_that_timed_out_commits_when_resent_with_the_same_requ
     impatient = await EtcdEngine.connect(
         member.member.settings.socket_path, Clock(), Entropy(), give_up_s=0.5
     )
-    warm = partial(impatient.transact, new_request_id(), [], [Put(b"warm", b"")])
+    warm = partial(impatient.transact, generate_request_id(), [], [Put(b"warm", b"")])
     async with asyncio.timeout(60):  # a busy machine may take longer than this engine waits
         while not isinstance(await warm(), Committed):
             pass
-    once = new_request_id()
+    once = generate_request_id()
     member.freeze()
     outcome = await impatient.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
     member.thaw()
@@ -166,7 +166,9 @@ async def test_leader_election_succeeds_even_if_etcd_takes_longer_to_respond_tha
     campaigns = EtcdCampaigns(channel, Clock())
     try:
         held = await asyncio.wait_for(campaigns.campaign(b"slow", "m1", 5), 30)
-        outcome = await member.engine.transact(new_request_id(), [held.guard], [Put(b"k", b"v")])
+        outcome = await member.engine.transact(
+            generate_request_id(), [held.guard], [Put(b"k", b"v")]
+        )
         assert isinstance(outcome, Committed)
     finally:
         campaigns.close()
@@ -187,7 +189,7 @@ async def test_closing_engine_ends_reads_writes_watches_and_leadership(
         await watching
     with pytest.raises(Unavailable):
         await engine.read(b"k")
-    outcome = await engine.transact(new_request_id(), [], [Put(b"k", b"v")])
+    outcome = await engine.transact(generate_request_id(), [], [Put(b"k", b"v")])
     assert isinstance(outcome, OutcomeUnknown)
 
 
@@ -212,7 +214,7 @@ async def test_failed_compare_and_set_never_returns_a_value_written_after_the_co
         return await look(compares, revision)
 
     monkeypatch.setattr(engine._calls, "fetch_compared", late)
-    outcome = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
+    outcome = await engine.transact(generate_request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
     then = Entry(b"k", b"one", first.revision, first.revision)
     assert outcome == CompareFailed(() if freed else (then,))
     assert (await read_existing(engine, b"k")).value == b"two"
@@ -223,7 +225,7 @@ def test_failed_etcd_transaction_needs_only_one_read_however_many_keys_it_compar
     and parses that list even when they succeed, so one read per key would slow down all writes.
     """
     compares = [Absent(b"%d" % number) for number in range(40)]
-    message = build_transaction(new_request_id(), compares, [Put(b"k", b"v")], lease=0)
+    message = build_transaction(generate_request_id(), compares, [Put(b"k", b"v")], lease=0)
     assert len(message.compare) == 41
     assert len(message.success) == 2
     assert len(message.failure) == 1

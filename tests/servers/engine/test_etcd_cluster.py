@@ -29,8 +29,8 @@ from tests.harness.servers.etcd_cluster import (
 )
 from tests.servers.engine.conformance import (
     commit,
+    generate_request_id,
     increment,
-    new_request_id,
     read_batches,
     read_existing,
 )
@@ -129,7 +129,7 @@ async def test_watch_catches_up_after_an_unresponsive_etcd_member_recovers(
 
 
 async def test_without_quorum_only_local_reads_succeed(members: list[RunningMember]) -> None:
-    once = new_request_id()
+    once = generate_request_id()
     last = members[0]
     await commit(last.engine, Put(b"before", b"v"))
     listed = await last.engine.list_page(b"")
@@ -165,7 +165,9 @@ async def test_standby_manager_takes_over_when_the_leading_manager_loses_its_etc
     async with asyncio.timeout(60):
         await held.lost()
         taken = await waiting
-    late = await members[2].engine.transact(new_request_id(), [held.guard], [Put(b"k", b"late")])
+    late = await members[2].engine.transact(
+        generate_request_id(), [held.guard], [Put(b"k", b"late")]
+    )
     assert isinstance(late, CompareFailed)
     await commit(members[2].engine, Put(b"k", b"m2"), compares=[taken.guard])
     assert await members[2].engine.holders() == {"placement": "m2"}

@@ -30,7 +30,7 @@ from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,
     commit,
-    new_request_id,
+    generate_request_id,
     read_batches,
     read_existing,
 )
@@ -88,7 +88,7 @@ class TestSqliteConformance(EngineConformance):
 async def test_reopened_store_keeps_values_revisions_and_request_ids(
     path: Path, clock: ManualClock
 ) -> None:
-    once = new_request_id()
+    once = generate_request_id()
     async with open_engine(path, clock) as engine:
         first = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
     async with open_engine(path, clock) as engine:
@@ -166,7 +166,7 @@ async def test_store_is_writable_again_after_another_program_unlocks_it(
     """
     duty = await engine.campaign("placement", "m1", 10)
     engine._file._writer.execute("PRAGMA busy_timeout = 50")
-    refused = new_request_id()
+    refused = generate_request_id()
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
         with pytest.raises(Unavailable, match="another program has locked the store"):
@@ -202,13 +202,13 @@ async def test_reopening_the_store_releases_all_leader_election_locks(
     async with open_engine(path, clock) as engine:
         assert await engine.holders() == {}
         again = await engine.campaign("placement", "m1", 10)
-        late = await engine.transact(new_request_id(), [held.guard], [Put(b"k", b"late")])
+        late = await engine.transact(generate_request_id(), [held.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         await commit(engine, Put(b"k", b"mine"), compares=[again.guard])
 
 
 async def test_request_ids_expire_after_their_ttl(path: Path, clock: ManualClock) -> None:
-    old = new_request_id()
+    old = generate_request_id()
     async with open_engine(path, clock) as engine:
         done = await engine.transact(old, [], [Put(b"k", b"1")])
         clock.advance(REQUEST_TTL_S)
@@ -222,7 +222,7 @@ async def test_request_ids_expire_after_their_ttl(path: Path, clock: ManualClock
 async def test_request_ids_do_not_expire_when_store_is_reopened(
     path: Path, clock: ManualClock
 ) -> None:
-    old = new_request_id()
+    old = generate_request_id()
     async with open_engine(path, clock) as engine:
         done = await engine.transact(old, [], [Put(b"k", b"1")])
     async with open_engine(path, ManualClock()) as engine:
@@ -255,7 +255,9 @@ async def test_write_that_commits_after_its_caller_was_cancelled_still_notifies_
     watching = asyncio.ensure_future(read_batches(engine.watch(b"k", start + 1), 1))
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as blocker:
         blocker.execute("BEGIN IMMEDIATE")
-        sending = asyncio.ensure_future(engine.transact(new_request_id(), [], [Put(b"k", b"v")]))
+        sending = asyncio.ensure_future(
+            engine.transact(generate_request_id(), [], [Put(b"k", b"v")])
+        )
         await asyncio.sleep(0.2)  # the writing thread waits for the blocker now
         sending.cancel()
         await asyncio.wait([sending])
@@ -269,7 +271,7 @@ async def test_writes_are_refused_after_a_disk_error_until_the_store_is_reopened
 ) -> None:
     async with open_engine(path, clock) as engine:
         kept = await commit(engine, Put(b"k", b"kept"))
-        lost = new_request_id()
+        lost = generate_request_id()
         usual = resource.getrlimit(resource.RLIMIT_FSIZE)
         resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, usual[1]))
         try:

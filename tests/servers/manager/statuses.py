@@ -20,10 +20,10 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.steps import Create, Write
 from tests.servers.manager.initialised_cluster import InitialisedCluster
-from tests.unit.control.lab import operator
+from tests.unit.control.lab import build_operator
 
-ADMIN = operator("ada", Role.ADMIN)
-RED = operator("dan", Role.DEPLOYER, team="red")
+ADMIN = build_operator("ada", Role.ADMIN)
+RED = build_operator("dan", Role.DEPLOYER, team="red")
 
 
 def build_status(cluster: InitialisedCluster, provider: Path | None = None) -> ClusterStatus:

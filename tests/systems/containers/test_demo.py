@@ -5,7 +5,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.containers import tutorial
-from tests.harness.containers.example import LAB, ok, prepare_user, run_on_host, wait_until
+from tests.harness.containers.example import (
+    LAB,
+    prepare_user,
+    run_on_host,
+    run_successfully,
+    wait_until,
+)
 from tests.harness.containers.machine import DockerHost
 from tests.harness.documentation.how_to_pages import read_page_commands
 
@@ -22,24 +28,26 @@ def reader() -> Iterator[None]:
 
 
 def test_demo_resumes_after_an_interruption_and_recovers_after_a_power_cut() -> None:
-    ok("docker compose run -d --name interrupted demo", directory=LAB)
+    run_successfully("docker compose run -d --name interrupted demo", directory=LAB)
     m2 = tutorial.VOLUMES / "strongroom_lab-m2-data/_data"
     wait_until(lambda: any(m2.glob("*seal*")), "m2 has begun to join")
-    assert ok("docker kill -s INT interrupted; docker wait interrupted").endswith("130\n")
-    ok("docker rm interrupted; docker compose down", directory=LAB)
-    first = tutorial.check_last_screen(ok(DEMO, directory=LAB))
-    assert "$ " not in ok(DEMO, directory=LAB), "a second run changes nothing"
+    assert run_successfully("docker kill -s INT interrupted; docker wait interrupted").endswith(
+        "130\n"
+    )
+    run_successfully("docker rm interrupted; docker compose down", directory=LAB)
+    first = tutorial.check_last_screen(run_successfully(DEMO, directory=LAB))
+    assert "$ " not in run_successfully(DEMO, directory=LAB), "a second run changes nothing"
     DockerHost().power_cut()
-    again = tutorial.check_last_screen(ok(DEMO, directory=LAB))
+    again = tutorial.check_last_screen(run_successfully(DEMO, directory=LAB))
     assert again["red"] == first["red"]
     assert again["blue"] == first["blue"]
-    ok("docker compose stop; docker compose up -d", directory=LAB)
+    run_successfully("docker compose stop; docker compose up -d", directory=LAB)
     assert tutorial.read_advice() == [DEMO]
 
 
 def test_restarted_compose_lab_prints_unlock_commands_only_for_its_locked_managers() -> None:
     def advice_after(script: str) -> list[str]:
-        ok(script, directory=LAB)
+        run_successfully(script, directory=LAB)
         return tutorial.read_advice()
 
     def wait_for_managers() -> None:
@@ -66,16 +74,16 @@ def test_locked_lab_prints_working_commands_for_unlocking_or_recreating_it() -> 
     tutorial.start_without_demo()
     save, _ = tutorial.read_advice()
     restart = "docker compose down; docker compose up -d"
-    ok(restart, directory=LAB)
+    run_successfully(restart, directory=LAB)
     *unlock, delete, demo = tutorial.read_advice()
     assert unlock == read_page_commands(f"{tutorial.PAGE}#unlock")
     refused = run_on_host(DEMO, directory=LAB)
     assert refused.returncode == 1
     assert tutorial.list_commands(refused.stdout)[-2:] == [delete, demo]
-    ok("\n".join(unlock), directory=LAB)
-    assert "The demo has no unlock key" in ok(DEMO, directory=LAB)
+    run_successfully("\n".join(unlock), directory=LAB)
+    assert "The demo has no unlock key" in run_successfully(DEMO, directory=LAB)
 
     tutorial.LAB_KEY.unlink()
     assert run_on_host(save, directory=LAB).returncode != 0
     assert not tutorial.LAB_KEY.exists(), "an empty file would prevent the next attempt"
-    tutorial.check_last_screen(ok(f"{delete}\n{demo}", directory=LAB))
+    tutorial.check_last_screen(run_successfully(f"{delete}\n{demo}", directory=LAB))

@@ -16,11 +16,11 @@ from tests.harness.containers.example import (
     CLUSTER,
     find_container,
     list_project_containers,
-    ok,
     prepare_user,
     read_section_commands,
     remove_cluster,
     remove_example,
+    run_successfully,
     wait_until,
 )
 from tests.harness.containers.guest import (
@@ -145,11 +145,11 @@ def test_starting_or_stopping_the_cluster_unblocks_docker_if_the_agent_container
 
 def test_stopping_the_cluster_deletes_a_plugin_socket_left_by_a_killed_agent():
     run_in_cluster_dir("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
-    ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
+    run_successfully(f"test -S {PLUGIN_SOCKET}", as_root=True)
     printed = stop_cluster()
     assert "small-cluster start --key FILE" in printed
     assert "restart Docker" in printed
-    ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)
+    run_successfully(f"test ! -e {PLUGIN_SOCKET}", as_root=True)
     earlier = len(neighbour.list_retries())
     run_in_cluster_dir(START)
     assert len(neighbour.list_retries()) - earlier <= 4, "only the search for the cluster waits"

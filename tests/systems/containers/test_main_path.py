@@ -24,12 +24,12 @@ from tests.harness.containers.example import (
     ROOT,
     SMALL_CLUSTER,
     find_container,
-    ok,
     prepare_user,
     read_owner_and_mode,
     read_section_commands,
     remove_example,
     run_on_host,
+    run_successfully,
     wait_until,
 )
 from tests.harness.containers.machine import DockerHost
@@ -81,7 +81,9 @@ class Stick:
         On a real host these are one filesystem, but the test environment separates them.
         """
         for command in commands:
-            ok(f"{command}; nsenter --target 1 --mount --root {command}", as_root=True)
+            run_successfully(
+                f"{command}; nsenter --target 1 --mount --root {command}", as_root=True
+            )
 
 
 @pytest.fixture(scope="module")
@@ -93,11 +95,13 @@ def stick() -> Iterator[Stick]:
     (HERE / "bin/docker-compose").write_text(both)
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/harness/containers/database"
-    ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:path {context}")
-    ok("cp -r ../../.. ~/'my clone'; mkdir ~/'my shop' ~/media")
-    ok(f"printf %s {shlex.quote(ENV)} >.env", directory=PROJECT)
+    run_successfully(
+        f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:path {context}"
+    )
+    run_successfully("cp -r ../../.. ~/'my clone'; mkdir ~/'my shop' ~/media")
+    run_successfully(f"printf %s {shlex.quote(ENV)} >.env", directory=PROJECT)
     compose = shlex.quote(COMPOSE.replace("DATABASE_IMAGE", base))
-    ok(f"printf %s {compose} >compose.yaml; docker compose up -d", directory=PROJECT)
+    run_successfully(f"printf %s {compose} >compose.yaml; docker compose up -d", directory=PROJECT)
     plugged = Stick()
     plugged.plug_in()
     yield plugged
@@ -106,7 +110,7 @@ def stick() -> Iterator[Stick]:
 
 
 def maintain(script: str) -> str:
-    return ok(f"exec 2>&1; {script}", directory=CLONE / SMALL_CLUSTER)
+    return run_successfully(f"exec 2>&1; {script}", directory=CLONE / SMALL_CLUSTER)
 
 
 def read_state() -> str:
@@ -158,13 +162,13 @@ def test_unlock_key_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) 
     `small-cluster start --unlock file` must refuse that file even when run by root, who can read
     it.
     """
-    ok(
+    run_successfully(
         f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",
         as_root=True,
     )
     start = "./small-cluster start --key /srv/closed/k --unlock file"
     done = run_on_host(start, as_root=True, directory=CLONE / SMALL_CLUSTER)
-    ok("rm -r /srv/closed", as_root=True)
+    run_successfully("rm -r /srv/closed", as_root=True)
     assert done.returncode == 1, done.stderr
     assert "Permission denied" in done.stderr, done.stderr
     assert read_state() == "serving"
@@ -183,7 +187,7 @@ def test_unlock_key_stays_on_the_usb_stick_which_the_manager_cannot_see(stick: S
     found = subprocess.run(search, capture_output=True, text=True, check=False).stdout
     assert found == f"{stick.key}\n"
     manager, find = find_container("m1", CLUSTER), shlex.join(FIND_NEIGHBOUR.split())
-    assert ok(f"docker exec {manager} cat /run/unlock/key") == ""
+    assert run_successfully(f"docker exec {manager} cat /run/unlock/key") == ""
     assert run_on_host(f"docker exec {manager} {find}").stdout == ""
     # A manager that reads the file itself would need its directory.
     mounted = f"--volume {shlex.quote(MOUNT_POINT)}:/stick --volumes-from {manager}"
@@ -202,7 +206,7 @@ def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: 
     DockerHost().power_cut()
     assert_stays_locked()
     unlock = f"docker exec -i {find_container('m1', CLUSTER)} strongroom unlock <{stick.key}"
-    ok(unlock, as_root=True)
+    run_successfully(unlock, as_root=True)
     wait_for_login()
     assert read_method() == "file"
     stick.plug_in()
@@ -211,7 +215,9 @@ def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: 
 def test_automatic_unlock_stays_enabled_after_upgrading_and_restarting_the_cluster(stick: Stick):
     def read_images() -> set[str]:
         containers = " ".join(find_container(service, CLUSTER) for service in ("m1", "unlocker"))
-        return set(ok(f"docker inspect --format '{{{{.Image}}}}' {containers}").split())
+        return set(
+            run_successfully(f"docker inspect --format '{{{{.Image}}}}' {containers}").split()
+        )
 
     before = read_images()
     (CLONE / EXAMPLE / "strongroom.unlock").unlink()

@@ -13,12 +13,12 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     TWO_COMPOSES,
-    ok,
     prepare_user,
     read_section_commands,
     read_start_commands,
     remove_cluster,
     remove_example,
+    run_successfully,
     wait_until,
 )
 from tests.harness.containers.guest import STAND_IN, VALUE, run_in_cluster_dir, try_in_cluster_dir
@@ -51,13 +51,15 @@ def clean_engine(images):
     """Untag the Strongroom images during a test, but keep their layers so that builds stay fast."""
     prepare_user()
     remove_cluster()
-    ok("mkdir ~/.config ~/.cache")
+    run_successfully("mkdir ~/.config ~/.cache")
     (ROOT / "etc/docker").mkdir(exist_ok=True)
     for name in IMAGES:
-        ok(f"docker tag strongroom-{name} saved-{name}; docker image rm strongroom-{name}")
+        run_successfully(
+            f"docker tag strongroom-{name} saved-{name}; docker image rm strongroom-{name}"
+        )
     yield
     for name in IMAGES:
-        ok(f"docker tag saved-{name} strongroom-{name}; docker image rm saved-{name}")
+        run_successfully(f"docker tag saved-{name} strongroom-{name}; docker image rm saved-{name}")
     remove_example()
 
 
@@ -65,7 +67,7 @@ def take_inventory():
     """List Docker's objects, Strongroom's mounts, and the files in directories that Strongroom
     writes to.
     """
-    return set(ok(INVENTORY, as_root=True).splitlines())
+    return set(run_successfully(INVENTORY, as_root=True).splitlines())
 
 
 def list_additions(before):
@@ -140,7 +142,9 @@ def test_compose_project_keeps_its_rotated_password_after_strongroom_is_uninstal
 
 @pytest.mark.threat("T-221")
 def test_uninstall_deletes_nothing_until_confirmed_and_can_resume_after_a_kill():
-    ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
+    run_successfully(
+        f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*"
+    )
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")
     installed = take_inventory()
@@ -187,7 +191,7 @@ def test_uninstall_cleans_up_after_the_cluster_was_deleted_by_hand():
     SPEC.unlink()
     with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
         neighbour.restart_docker()
-    assert ok("cat /run/strongroom-agent/secrets/app/key", as_root=True) == VALUE
+    assert run_successfully("cat /run/strongroom-agent/secrets/app/key", as_root=True) == VALUE
 
     printed = run_in_cluster_dir(UNINSTALL)
 
@@ -212,8 +216,10 @@ def test_uninstall_keeps_the_compose_lab_and_saved_connections_to_other_clusters
         "STRONGROOM_PROJECT=strongroom "
         in try_in_cluster_dir(f"STRONGROOM_PROJECT=x {UNINSTALL}").stderr
     )
-    ok("cd ~/.config/strongroom; cp contexts/{small-cluster,work}.json; echo work >current")
-    ok("docker compose up --no-start m1 m2", directory=LAB)
+    run_successfully(
+        "cd ~/.config/strongroom; cp contexts/{small-cluster,work}.json; echo work >current"
+    )
+    run_successfully("docker compose up --no-start m1 m2", directory=LAB)
     lab = {item for item in take_inventory() if re.search(r"_lab-|^container .*m[12]", item)}
     neighbour.restart_docker()
 
@@ -223,8 +229,10 @@ def test_uninstall_keeps_the_compose_lab_and_saved_connections_to_other_clusters
     assert lab <= left
     assert {"image strongroom-manager", "image strongroom-bootstrap"} <= left
     assert "volume strongroom_m1-data" not in left
-    assert ok("cd ~/.config/strongroom; cat current; ls contexts") == "work\nwork.json\n"
-    ok("docker compose start m1 m2", directory=LAB)
+    assert (
+        run_successfully("cd ~/.config/strongroom; cat current; ls contexts") == "work\nwork.json\n"
+    )
+    run_successfully("docker compose start m1 m2", directory=LAB)
     neighbour.assert_undisturbed()
 
 

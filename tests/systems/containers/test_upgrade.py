@@ -11,7 +11,7 @@ import yaml
 
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.clusters.running import wait_until
-from tests.harness.containers.example import EXAMPLE, LAB, ok, run_on_host
+from tests.harness.containers.example import EXAMPLE, LAB, run_on_host, run_successfully
 from tests.harness.containers.machine import DockerHost
 from tests.harness.containers.releases import (
     NEWEST,
@@ -136,7 +136,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     key = compose("exec", "-T", "m1", "cat", "/run/unlock/key")
     # An earlier lab has a volume strongroom_m1-data, and still is not taken for a small cluster.
     containers = "./small-cluster compose ps --quiet"
-    assert ok(containers, as_root=True).strip() == ""
+    assert run_successfully(containers, as_root=True).strip() == ""
     if release in WITH_EARLIER_VOLUMES:
         named = run_on_host(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True)
         assert "is the lab" in named.stderr
@@ -148,7 +148,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
 
     if release in WITH_EARLIER_VOLUMES:
         commands = read_page_commands("upgrade#upgrade-the-lab-in-containers")
-        ok("\n".join(commands), as_root=True, directory=LAB)
+        run_successfully("\n".join(commands), as_root=True, directory=LAB)
     for manager in MANAGERS:
         assert replace_manager(manager, key).startswith("3.5.")
         strongroom("secret", "rotate", "rotating", stdin=f"after {manager}")

@@ -18,11 +18,11 @@ from tests.harness.containers.example import (
     ROOT,
     SMALL_CLUSTER,
     find_container,
-    ok,
     prepare_user,
     read_section_commands,
     remove_example,
     run_on_host,
+    run_successfully,
     wait_until,
 )
 from tests.harness.containers.machine import DockerHost
@@ -38,12 +38,14 @@ def type_in(*commands):
     """Run commands in the test user's home directory, and return their combined output."""
     scripts = (LAB / SMALL_CLUSTER).relative_to(ROOT)
     first = f"PATH=/{scripts}:$PATH; unset DOCKER_BUILDKIT COMPOSE_DOCKER_CLI_BUILD; exec 2>&1"
-    return ok("\n".join([first, *commands]), directory=HERE)
+    return run_successfully("\n".join([first, *commands]), directory=HERE)
 
 
 def plug_in():
     content = Path(os.environ["STRONGROOM_MEMORY"]) / "desktop-stick"
-    ok(f"install -d -o {READER} {content} {STICK}; mount --bind {content} {STICK}", as_root=True)
+    run_successfully(
+        f"install -d -o {READER} {content} {STICK}; mount --bind {content} {STICK}", as_root=True
+    )
 
 
 def read_state():
@@ -147,7 +149,7 @@ def test_usb_stick_inserted_after_boot_unlocks_the_manager():
     DockerHost().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
     wait_until(lambda: find_container("unlocker", CLUSTER), "the unlocker is back")
-    seen = ok(f"docker exec {find_container('unlocker', CLUSTER)} find /host")
+    seen = run_successfully(f"docker exec {find_container('unlocker', CLUSTER)} find /host")
     assert seen.split() == ["/host", "/host/run", "/host/run/media"]
     plug_in()
     wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
@@ -172,12 +174,12 @@ def test_rerunning_the_start_command_makes_auto_unlock_use_a_replaced_key_file()
 
 def test_enabling_auto_unlock_warns_if_a_container_would_see_the_whole_run_directory():
     place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
-    ok(place, as_root=True)
+    run_successfully(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")
     assert "sees all of /run" in printed
     DockerHost().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
     plug_in()
-    ok(place, as_root=True)
+    run_successfully(place, as_root=True)
     wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
     assert "sees all of" not in type_in(f"{START} --unlock file")

@@ -16,7 +16,7 @@ from tests.harness.host.booted import UID
 RELEASES = {"0.4.0": "e9b62155", "0.5.0": "6f64bc6a", "0.6.0": "01b9878f", "0.7.0": "64a77e55"}
 
 
-def git(*words):
+def run_git(*words):
     return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=True).stdout
 
 
@@ -34,7 +34,7 @@ def download_locked(directory, commit):
     """Download the dependency versions locked at `commit`, because an old release may not allow the
     newest versions.
     """
-    lock = git("show", f"{commit}:requirements.lock").decode()
+    lock = run_git("show", f"{commit}:requirements.lock").decode()
     _download(directory, ["--no-deps", *re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)])
 
 
@@ -57,9 +57,9 @@ def check_out(machine, commit=None):
     shutil.rmtree(clone, ignore_errors=True)
     clone.mkdir()
     if commit:
-        archive = git("archive", commit)
+        archive = run_git("archive", commit)
     else:
-        names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+        names = run_git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
         pack = ["tar", "-c", "--null", "--ignore-failed-read", "--files-from=-"]
         archive = subprocess.check_output(pack, cwd=ROOT, input=names)
     subprocess.run(["tar", "-x"], cwd=clone, input=archive, check=True)

@@ -55,7 +55,7 @@ TRUST_DOMAIN = "lab.example"
 MANAGER = "m1"
 
 
-def operator(name: str, role: Role, **labels: str) -> Principal:
+def build_operator(name: str, role: Role, **labels: str) -> Principal:
     """Return a `Principal` (an authenticated caller and their rights) for an operator with this
     name, role and labels.
     """
@@ -63,9 +63,9 @@ def operator(name: str, role: Role, **labels: str) -> Principal:
     return Principal(identity, str(identity), role, labels)
 
 
-ADMIN = operator("ada", Role.ADMIN)
-AUDITOR = operator("aud", Role.AUDITOR)
-DEPLOYER = operator("dan", Role.DEPLOYER, team="red")
+ADMIN = build_operator("ada", Role.ADMIN)
+AUDITOR = build_operator("aud", Role.AUDITOR)
+DEPLOYER = build_operator("dan", Role.DEPLOYER, team="red")
 
 
 class ControlLab:

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.api.signing import (
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole
 from tests.harness.clients.signing import SshSigner, make_digest
-from tests.unit.control.lab import ADMIN, operator
+from tests.unit.control.lab import ADMIN, build_operator
 from tests.unit.dispatcher.lab import TIMEOUT_S, build_hello
 
 OLD, NEW = make_digest("old"), make_digest("new")
@@ -68,7 +68,7 @@ class SigningLab:
         )
 
     def who(self, name):
-        identity = operator(name, Role.MEMBER).identity
+        identity = build_operator(name, Role.MEMBER).identity
         grants = grants_of(self.lab.view, self.lab.view.operators[name].record)
         return Principal(identity, str(identity), Role.MEMBER, grants=grants)
 

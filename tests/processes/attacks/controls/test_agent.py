@@ -56,7 +56,7 @@ from tests.harness.host.mounts import (
 )
 from tests.servers.agent.programs.services import TAKES_TOO_MUCH, hold_slot, run_health_check
 from tests.servers.hook.calls import CALL
-from tests.unit.agent.session.messages import open_session, revision
+from tests.unit.agent.session.messages import build_revision, open_session
 
 OWNED = f"{MEMORY_ONLY},mode=2750,gid=61002"
 VALUE = b"canary-value"
@@ -147,8 +147,8 @@ def test_agent_ignores_an_outdated_list_of_its_assigned_services(
 ):
 
     def applied() -> bool:
-        session = open_session(Session(FACTS, revision(5), (), None, lambda: 0.5))
-        todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
+        session = open_session(Session(FACTS, build_revision(5), (), None, lambda: 0.5))
+        todo = session.on_message(1, wire.Snapshot(build_revision(4), ()), 0.0)
         return "Apply" in {type(effect).__name__ for effect in todo}
 
     assert not applied()

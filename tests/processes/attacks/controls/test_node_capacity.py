@@ -8,7 +8,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.budget import MemoryBudget
 from strongroom.agent.mounts.table import MountTable
 from tests.harness.host.mounts import unmount_afterwards
-from tests.unit.agent.mounts.sized_services import KIB, apply, measure_used_bytes, service
+from tests.unit.agent.mounts.sized_services import KIB, apply, build_service, measure_used_bytes
 
 pytestmark = pytest.mark.needs_root
 
@@ -24,7 +24,7 @@ def test_services_together_cannot_exceed_node_memory_budget(
             config = AgentConfig(run_dir=run_dir, budget_bytes=1024 * KIB)
             table = MountTable(config)
             values = {f"{letter}1": bytes(400 * KIB) for letter in "abcd"}
-            apply(table, *map(service, "abcd"), **values)
+            apply(table, *map(build_service, "abcd"), **values)
             table.close()
             return measure_used_bytes(config)
 

@@ -14,7 +14,12 @@ from strongroom.agent.mounts.values import AvailableValues
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, Inserted, VersionKey
 from tests.harness.host.mounts import unmount_afterwards
-from tests.unit.agent.mounts.rendering_node import Node, db, red, template
+from tests.unit.agent.mounts.rendering_node import (
+    Node,
+    build_db_file,
+    build_red_service,
+    build_template,
+)
 
 BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)
 
@@ -24,7 +29,7 @@ BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)
 def test_template_cannot_insert_secret_of_another_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reads_blue = red(db(1), template(template=(BLUES,)))
+    reads_blue = build_red_service(build_db_file(1), build_template(template=(BLUES,)))
     sent = {"s11": b"red's", "s31": b"blue's", "c11": b'{{ secret "b" }}'}
 
     @contextmanager

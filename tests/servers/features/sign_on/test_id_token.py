@@ -24,14 +24,14 @@ from strongroom.cluster.protocol.ids import check_name
 from tests.harness.servers.id_tokens import (
     build_claims,
     build_sign_on_record,
-    new_signer,
+    generate_signer,
     sign_id_token,
 )
 
 NOW_S = 1_800_000_000.0
 KEY_DIGEST = "a" * 64
 """The digest of the key that gets the certificate."""
-SIGNER = new_signer()
+SIGNER = generate_signer()
 RSA = RSAKey.generate_key(2048, {"kid": "rsa"})
 KEYS = KeySet([SIGNER])
 
@@ -115,9 +115,9 @@ def test_error_for_a_refused_signature_algorithm_states_the_algorithm(alg, messa
 def test_token_not_signed_by_provider_key_is_refused() -> None:
     claims = build_claims("ada", KEY_DIGEST, NOW_S)
     with pytest.raises(PermissionDenied, match="not signed"):
-        read_token(sign_id_token(new_signer(), claims))  # a key of the same name
+        read_token(sign_id_token(generate_signer(), claims))  # a key of the same name
     with pytest.raises(UnknownKey):
-        read_token(sign_id_token(new_signer("second"), claims))
+        read_token(sign_id_token(generate_signer("second"), claims))
     public = json.dumps(SIGNER.as_dict(private=False)).encode()
     for secret in (public, b"client secret that many know"):
         key = OctKey.import_key(secret, {"kid": "first"})

@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretText
 from strongroom.cluster.store.records.members import OperatorRole
 from strongroom.cluster.store.view import View
 from tests.harness.servers.id_tokens import (
-    new_signer,
+    generate_signer,
 )
 from tests.servers.features.sign_on.provider_cluster import ADMIN, ProviderCluster, cluster
 
@@ -102,7 +102,7 @@ async def test_login_with_forged_id_token_is_refused(
 ) -> None:
     await cluster.connect(admin_group="platform")
     right = cluster.provider.signers
-    cluster.provider.signers = [new_signer()]
+    cluster.provider.signers = [generate_signer()]
     forged = cluster.issue_token("mallory", groups=["platform"])
     cluster.provider.signers = right
     with pytest.raises(PermissionDenied, match="not signed"):
@@ -198,12 +198,12 @@ async def test_fetching_provider_keys_is_rate_limited(cluster: ProviderCluster) 
     """Tokens with unknown key ids must not make the manager call the provider each time."""
     await cluster.connect()
     clock, paths = cluster.parts.clock, cluster.provider.requested_paths
-    cluster.provider.signers = [new_signer("second")]
+    cluster.provider.signers = [generate_signer("second")]
     clock.advance(PAUSE_S)
     await asyncio.gather(*(cluster.login(name) for name in ("bob", "carol", "dave")))
     assert paths.count("/keys") == 2
     published = cluster.provider.signers
-    cluster.provider.signers = [new_signer("third")]
+    cluster.provider.signers = [generate_signer("third")]
     invented = [cluster.issue_token("bob") for _ in range(5)]
     cluster.provider.signers = published
     found = await asyncio.gather(

@@ -124,7 +124,7 @@ def assert_replaced(manager: Manager, key: UnlockKey) -> None:
     assert list(manager.store.keyring.epochs) == [manager.store.keyring.current]
 
 
-async def test_every_manager_gets_new_root_key_before_it_is_used(
+async def test_every_manager_gets_new_root_key_before_it_is_used(  # noqa: PLR0915  # one rotation
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """A manager that missed the new root key could no longer decrypt the store, so the rotation
@@ -158,7 +158,8 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
             await build_admission(cluster).admit(request, "127.0.0.2")
         meanwhile = await lab.create("meanwhile.backup")
         response = await cluster.cases.root_key.rotate(lab.context(), again=False)
-        assert (response.body["started"], response.body["waiting"]) == (False, ["m3"])
+        assert response.body["started"] is False
+        assert response.body["waiting"] == ["m3"]
 
         async with start_manager(engine, seals[1], key, "b3") as third:
             await advance_rotation(first, second, third)
@@ -168,7 +169,8 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
                 assert manager.store.root_key == new
                 assert_replaced(manager, key)
             state = await second.fetch_rotation()
-            assert (state["step"], state["waiting"]) == (None, [])
+            assert state["step"] is None
+            assert state["waiting"] == []
             assert state["replaced_at"] is not None
             shares = [
                 stored.record.root_key_share for stored in cluster.store.view.managers.values()
@@ -177,7 +179,8 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
 
     # Repeating the request by mistake starts no new rotation.
     response = await cluster.cases.root_key.rotate(lab.context(), again=False)
-    assert (response.body["started"], response.body["step"]) == (False, None)
+    assert response.body["started"] is False
+    assert response.body["step"] is None
 
     archives = await first.archives.verify()
     assert archives["whole"] is True

@@ -55,7 +55,7 @@ from tests.servers.manager.statuses import (
     write_records,
 )
 from tests.unit.control.duties.counted_lines import LineCounter
-from tests.unit.control.lab import operator
+from tests.unit.control.lab import build_operator
 from tests.unit.control.restored_lab import FORMER
 
 
@@ -266,7 +266,7 @@ async def test_only_authorised_callers_see_the_name_of_a_paused_rollout(
 
 async def test_status_reports_unwritable_store(cluster: InitialisedCluster) -> None:
     status = replace(build_status(cluster), why_unwritable=lambda: "no quorum")
-    shown = await status.read(operator("ada", Role.ADMIN))
+    shown = await status.read(build_operator("ada", Role.ADMIN))
     assert shown["findings"][0] == {
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
         "objects": [{"kind": "cluster", "name": ""}],
@@ -315,7 +315,9 @@ async def test_team_sees_the_name_of_its_failing_service_while_others_see_only_a
     shop = await run_service(cluster, "shop", "blue", "n1", **reported)
     finding = f"service shop {named}; see `strongroom service ps shop`"
     assert await fetch_unhealthy(cluster, ADMIN) == [finding]
-    assert await fetch_unhealthy(cluster, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
+    assert await fetch_unhealthy(cluster, build_operator("bo", Role.DEPLOYER, team="blue")) == [
+        finding
+    ]
     (count,) = await fetch_unhealthy(cluster, RED)
     assert count.endswith(f"{counted}: 1; an admin sees which")
     listed = [
@@ -344,8 +346,8 @@ async def test_node_error_text_cannot_inject_suggested_command(cluster: Initiali
 
 async def test_status_is_refused_to_anonymous_caller(cluster: InitialisedCluster) -> None:
     status = build_status(cluster)
-    assert (await status.read(operator("aud", Role.AUDITOR)))["lock"] == "unlocked"
-    assert (await status.managers(operator("ada", Role.ADMIN)))[0]["leader"] is True
+    assert (await status.read(build_operator("aud", Role.AUDITOR)))["lock"] == "unlocked"
+    assert (await status.managers(build_operator("ada", Role.ADMIN)))[0]["leader"] is True
     anonymous = Principal(None, "anonymous@x", Role.ANONYMOUS)
     for ask in (status.read, status.managers):
         with pytest.raises(PermissionDenied):
@@ -366,13 +368,13 @@ async def test_status_reports_a_service_with_missing_tasks_as_unhealthy_and_says
     assert (await fetch_findings(cluster))[
         "services that lack tasks: 2; see `strongroom service ls`"
     ] == "unhealthy"
-    shown: Any = await build_status(cluster).read(operator("dan", Role.DEPLOYER, team="red"))
+    shown: Any = await build_status(cluster).read(build_operator("dan", Role.DEPLOYER, team="red"))
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why == (
         "service web lacks tasks: 1 of 1 replicas wait for a node: the cluster has no node; "
         "add one with `strongroom-agent join`"
     )
-    shown = await build_status(cluster).read(operator("aud", Role.AUDITOR))
+    shown = await build_status(cluster).read(build_operator("aud", Role.AUDITOR))
     assert [
         finding["why"].partition(":")[0]
         for finding in shown["findings"]
@@ -442,7 +444,7 @@ async def test_secret_expiry_warnings_are_shown_only_to_authorised_callers(
         await secrets.create(context, name, labels, SecretBytes(b"x"), terms)
     clock.advance(timedelta(days=2))
     status = build_status(cluster)
-    shown: Any = await status.read(operator("aud", Role.AUDITOR))
+    shown: Any = await status.read(build_operator("aud", Role.AUDITOR))
     assert [(version["secret"], version["expired"]) for version in shown["expiring"]] == [
         ("old", True),
         ("soon", False),
@@ -456,7 +458,7 @@ async def test_secret_expiry_warnings_are_shown_only_to_authorised_callers(
         ("version 1 of secret old expired at 2026-01-02T00:00:00.000Z", "unhealthy"),
         ("version 1 of secret soon expires at 2026-01-09T00:00:00.000Z", "weak"),
     ]
-    shown = await status.read(operator("dan", Role.DEPLOYER, team="red"))
+    shown = await status.read(build_operator("dan", Role.DEPLOYER, team="red"))
     assert [version["secret"] for version in shown["expiring"]] == ["old"]
     assert not any("soon" in finding["why"] for finding in shown["findings"])
     assert not any("expire" in why for why in await fetch_findings(cluster))
@@ -469,7 +471,7 @@ async def test_status_does_not_get_slower_with_many_secrets_that_need_no_warning
 ) -> None:
     """The secrets never expire, and the deployer has no access to them."""
     labels = {"team": "red"} if role is Role.DEPLOYER else {}
-    status, dan = build_status(cluster), operator("dan", role, **labels)
+    status, dan = build_status(cluster), build_operator("dan", role, **labels)
     run: list[int] = []
     for number in range(220):
         cluster.store.view.put(Stored(build_secret_record(f"blue-{number}", 1), 1, 1))
@@ -514,7 +516,7 @@ async def test_findings_list_only_objects_that_caller_may_see(cluster: Initialis
 
     shop = ["service/shop"]
     assert await objects(ADMIN) == [["cluster/"], ["node/n1"], [*shop, "node/n1"], shop]
-    blue = operator("bo", Role.DEPLOYER, team="blue")
+    blue = build_operator("bo", Role.DEPLOYER, team="blue")
     assert await objects(blue) == [["cluster/"], [], shop, shop]
     assert await objects(RED) == [["cluster/"], [], []]
 
@@ -535,4 +537,4 @@ async def test_status_suggests_a_repair_command_only_to_callers_who_may_run_it(
         return [fix["command"] for each in found for fix in each.get("fixes", [])]
 
     assert await fixes(ADMIN) == ["strongroom secret rotate db FILE"]
-    assert await fixes(operator("aud", Role.AUDITOR)) == []
+    assert await fixes(build_operator("aud", Role.AUDITOR)) == []

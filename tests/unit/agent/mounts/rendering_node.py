@@ -14,11 +14,11 @@ from strongroom.cluster.protocol.wire import FileSpec, Inserted, ServiceAssignme
 KEYS = NodeKeys.generate("node1", (EnvelopeSuite.X25519,))
 
 
-def db(version: int) -> FileSpec:
+def build_db_file(version: int) -> FileSpec:
     return FileSpec("pw", "s1", "db", version, None, None, 0o440, wipe_on_lease_loss=False)
 
 
-def template(*secrets: FileSpec, **changes: object) -> FileSpec:
+def build_template(*secrets: FileSpec, **changes: object) -> FileSpec:
     inserted = tuple(
         Inserted(
             secret.name,
@@ -37,7 +37,7 @@ def template(*secrets: FileSpec, **changes: object) -> FileSpec:
     return replace(made, **changes)
 
 
-def red(*files: FileSpec, **changes: object) -> ServiceAssignment:
+def build_red_service(*files: FileSpec, **changes: object) -> ServiceAssignment:
     return replace(ServiceAssignment("id-red", "red", 61_001, 61_001, 1, files), **changes)
 
 

@@ -13,13 +13,13 @@ from tests.unit.agent.mounts.rendering_node import KEYS
 KIB = 1024
 
 
-def file(secret: str, version: int = 1) -> FileSpec:
+def build_file(secret: str, version: int = 1) -> FileSpec:
     return FileSpec(secret, secret, secret, version, None, None, 0o440, wipe_on_lease_loss=False)
 
 
-def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
+def build_service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
     uid = uid or 61_000 + ord(name[0])
-    return ServiceAssignment(name, name, uid, uid, 1, files or (file(name),))
+    return ServiceAssignment(name, name, uid, uid, 1, files or (build_file(name),))
 
 
 def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:

@@ -14,8 +14,14 @@ from strongroom.agent.mounts.table import MountTable, Outcome
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import ServiceAssignment
 from tests.harness.host.mounts import unmount_afterwards
-from tests.unit.agent.mounts.rendering_node import template
-from tests.unit.agent.mounts.sized_services import KIB, apply, file, measure_used_bytes, service
+from tests.unit.agent.mounts.rendering_node import build_template
+from tests.unit.agent.mounts.sized_services import (
+    KIB,
+    apply,
+    build_file,
+    build_service,
+    measure_used_bytes,
+)
 
 pytestmark = pytest.mark.needs_root
 
@@ -37,22 +43,28 @@ def table(config: AgentConfig) -> Iterator[MountTable]:
     """
     made = MountTable(config)
     large = bytes(400 * KIB)
-    assert not collect_errors(apply(made, service("a"), service("b"), a1=large, b1=large))
+    assert not collect_errors(
+        apply(made, build_service("a"), build_service("b"), a1=large, b1=large)
+    )
     yield made
     made.close()
 
 
 def test_service_that_exceeds_the_nodes_memory_budget_waits_until_memory_is_free(table: MountTable):
-    outcome = apply(table, service("a"), service("b"), service("c"), c1=bytes(400 * KIB))
+    outcome = apply(
+        table, build_service("a"), build_service("b"), build_service("c"), c1=bytes(400 * KIB)
+    )
     assert list(collect_errors(outcome)) == ["c"]
     assert "budget of 1048576" in collect_errors(outcome)["c"]
     assert outcome.lasting == {"c"}
     assert table.take_relieved() == []
     suspended = ServiceAssignment("c", "c", 1, 1, 1, (), fault="no space")
-    apply(table, service("a"), suspended)
+    apply(table, build_service("a"), suspended)
     assert table.take_relieved() == ["c"]
     assert table.take_relieved() == []
-    assert not collect_errors(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
+    assert not collect_errors(
+        apply(table, build_service("a"), build_service("c"), c1=bytes(400 * KIB))
+    )
 
 
 def test_secret_rotations_on_a_full_node_stay_within_its_memory_budget(
@@ -60,8 +72,10 @@ def test_secret_rotations_on_a_full_node_stay_within_its_memory_budget(
 ):
     for version in (2, 3):
         value = bytes([version]) * 400 * KIB
-        rotated = service("a", file("a", version))
-        assert not collect_errors(apply(table, rotated, service("b"), **{f"a{version}": value}))
+        rotated = build_service("a", build_file("a", version))
+        assert not collect_errors(
+            apply(table, rotated, build_service("b"), **{f"a{version}": value})
+        )
         assert (config.mount_root / "a/a").read_bytes() == value
         assert measure_used_bytes(config) <= 1024 * KIB
 
@@ -72,8 +86,8 @@ def test_lowering_memory_budget_keeps_files_and_allows_rotation(
     table.close()
     smaller = MountTable(replace(config, budget_bytes=KIB))
     smaller.adopt()
-    rotated, moved = service("a", file("a", 2)), service("b", uid=61_500)
-    outcome = apply(smaller, rotated, moved, service("c"), a2=b"2" * 400 * KIB, c1=b"c")
+    rotated, moved = build_service("a", build_file("a", 2)), build_service("b", uid=61_500)
+    outcome = apply(smaller, rotated, moved, build_service("c"), a2=b"2" * 400 * KIB, c1=b"c")
     smaller.close()
     assert list(collect_errors(outcome)) == ["c"]
     assert (config.mount_root / "a/a").read_bytes() == b"2" * 400 * KIB
@@ -86,11 +100,15 @@ def test_template_rendering_stops_once_the_output_exceeds_the_mount_size(config:
     show that it kept rendering.
     """
     table = MountTable(replace(config, size_bytes=1024 * KIB, budget_bytes=None))
-    copies = [template(file("a"), target=f"t{number}") for number in range(4)]
-    invalid = template(file("a"), target="z", secret_id="c2")
+    copies = [build_template(build_file("a"), target=f"t{number}") for number in range(4)]
+    invalid = build_template(build_file("a"), target="z", secret_id="c2")
     text = b'{{ secret "a" }}'
     outcome = apply(
-        table, service("a", file("a"), *copies, invalid), a1=bytes(300 * KIB), c11=text, c21=b"{{"
+        table,
+        build_service("a", build_file("a"), *copies, invalid),
+        a1=bytes(300 * KIB),
+        c11=text,
+        c21=b"{{",
     )
     assert "is full; raise size_bytes" in collect_errors(outcome)["a"]
     assert outcome.lasting == {"a"}
@@ -100,7 +118,7 @@ def test_template_rendering_stops_once_the_output_exceeds_the_mount_size(config:
 def test_invalid_template_is_a_permanent_failure_but_a_missing_secret_value_is_temporary(
     table: MountTable,
 ):
-    outcome = apply(table, service("c", template()), service("d"), c11=b"{{")
+    outcome = apply(table, build_service("c", build_template()), build_service("d"), c11=b"{{")
     assert collect_errors(outcome).keys() == {"c", "d"}
     assert outcome.lasting == {"c"}
 

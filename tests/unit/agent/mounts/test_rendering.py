@@ -24,7 +24,13 @@ from strongroom.cluster.protocol.wire import (
 )
 from tests.harness.fakes.session_driver import FACTS
 from tests.harness.host.mounts import unmount_afterwards
-from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
+from tests.unit.agent.mounts.rendering_node import (
+    KEYS,
+    Node,
+    build_db_file,
+    build_red_service,
+    build_template,
+)
 
 pytestmark = pytest.mark.needs_root
 
@@ -36,7 +42,7 @@ API = FileSpec("api", "s2", "api", 1, None, None, 0o440, wipe_on_lease_loss=Fals
 def node(tmp_path: Path) -> Iterator[Node]:
     with unmount_afterwards(tmp_path / "run"):
         made = Node(tmp_path / "run")
-        first = red(db(1), API, template(db(1), API))
+        first = build_red_service(build_db_file(1), API, build_template(build_db_file(1), API))
         assert made.apply(first, s11=b'o"ne', s21=b"key", c11=TEXT) == ""
         yield made
 
@@ -48,10 +54,16 @@ def test_agent_rerenders_a_template_from_a_local_copy_when_a_secret_is_rotated(
     template again even after a restart.
     """
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
-    assert node.apply(red(db(2), API, template(db(2), API)), s12=b"two") == ""
+    assert (
+        node.apply(
+            build_red_service(build_db_file(2), API, build_template(build_db_file(2), API)),
+            s12=b"two",
+        )
+        == ""
+    )
     assert node.read() == b'{"url": "two", "key": "key"}'
     node.restart()
-    third = red(db(3), API, template(db(3), API))
+    third = build_red_service(build_db_file(3), API, build_template(build_db_file(3), API))
     assert node.apply(third, s13=b'{{ secret "api" }}') == ""
     assert node.read() == b'{"url": "{{ secret \\"api\\" }}", "key": "key"}'
     assert node.table.mounted == {"id-red": third}
@@ -77,14 +89,22 @@ def test_rendered_template_is_protected_like_a_secret_file(node: Node) -> None:
 def test_certificate_renewal_keeps_rendered_file(node: Node) -> None:
     files = {target: SecretBytes(b"first") for target in CERTIFICATE_TARGETS}
     node.table.stage_certificate("id-red", files)
-    certified = red(db(1), API, template(db(1), API), certificate=True)
+    certified = build_red_service(
+        build_db_file(1), API, build_template(build_db_file(1), API), certificate=True
+    )
     assert node.apply(certified) == ""
     renewed = {target: SecretBytes(b"second") for target in CERTIFICATE_TARGETS}
     node.table.stage_certificate("id-red", renewed)
     assert node.table.renew_certificate("id-red") is not None
     assert node.read("tls.key") == b"second"
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
-    assert node.apply(red(db(2), API, template(db(2), API)), s12=b"two") == ""
+    assert (
+        node.apply(
+            build_red_service(build_db_file(2), API, build_template(build_db_file(2), API)),
+            s12=b"two",
+        )
+        == ""
+    )
     assert node.read() == b'{"url": "two", "key": "key"}'
 
 
@@ -94,20 +114,20 @@ def test_placeholders_in_a_config_are_not_expanded_when_a_template_includes_the_
     """
 
     def files(version: int) -> tuple[FileSpec, ...]:
-        secret = db(version)
-        base = replace(db(1), secret_id="c2", config=True, target="base")
-        inner = template(secret, target="inner", name="inner", secret_id="c4")
-        return secret, base, inner, template(secret, base, inner, secret_id="c3")
+        secret = build_db_file(version)
+        base = replace(build_db_file(1), secret_id="c2", config=True, target="base")
+        inner = build_template(secret, target="inner", name="inner", secret_id="c4")
+        return secret, base, inner, build_template(secret, base, inner, secret_id="c3")
 
     text = b'{{ config "db" | json }} {{ secret "db" | url }} {{ config "inner" }}'
     nested = b'{{ secret "db" }}'
-    assert node.apply(red(*files(1)), c21=nested, c31=text, c41=nested) == ""
+    assert node.apply(build_red_service(*files(1)), c21=nested, c31=text, c41=nested) == ""
     assert node.read() == rb'"{{ secret \"db\" }}" o%22ne {{ secret "db" }}'
     assert node.read("inner") == b'o"ne'
     node.restart()
-    assert node.apply(red(*files(2)), s12=b"two") == ""
+    assert node.apply(build_red_service(*files(2)), s12=b"two") == ""
     assert node.read() == rb'"{{ secret \"db\" }}" two {{ secret "db" }}'
-    missing = red(db(2), template(db(2), secret_id="c3"))
+    missing = build_red_service(build_db_file(2), build_template(build_db_file(2), secret_id="c3"))
     assert "inserts config db, which the service does not have; run" in node.apply(missing)
 
 
@@ -119,14 +139,16 @@ def test_placeholders_in_a_config_are_not_expanded_when_a_template_includes_the_
     ],
 )
 def test_render_failure_changes_no_file(node: Node, value: bytes, reason: str) -> None:
-    assert reason in node.apply(red(db(2), API, template(db(2), API)), s12=value)
+    assert reason in node.apply(
+        build_red_service(build_db_file(2), API, build_template(build_db_file(2), API)), s12=value
+    )
     assert node.read("pw") == b'o"ne'
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
 
 
 def test_template_with_unknown_function_is_refused(node: Node) -> None:
-    second = template(db(1), API, version=2)
-    wrong = node.apply(red(db(1), API, second), c12=b'{{ env "HOME" }}')
+    second = build_template(build_db_file(1), API, version=2)
+    wrong = node.apply(build_red_service(build_db_file(1), API, second), c12=b'{{ env "HOME" }}')
     assert wrong.startswith("cannot render app.json: line 1: a template takes")
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
 
@@ -136,18 +158,27 @@ def test_template_can_insert_only_secrets_of_its_own_service(node: Node) -> None
     """A node holds the secrets of several services. The agent must not render one service's secret
     into another service's template, even if the manager's message tells it to.
     """
-    blue = replace(red(FileSpec("b", "s3", "b", 1, None, None, 0o440, False)), service_id="id-blue",
-                   name="blue", uid=61_002, gid=61_002)  # fmt: skip
+    blue = replace(
+        build_red_service(FileSpec("b", "s3", "b", 1, None, None, 0o440, False)),
+        service_id="id-blue",
+        name="blue",
+        uid=61_002,
+        gid=61_002,
+    )
     sent = [(VersionKey("s3", 1), SecretBytes(b"blue's"))]
     recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
     sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")
-    reads_blue = template(db(1), version=2, template=(Inserted("b", "s3", 1, False, None),))
+    reads_blue = build_template(
+        build_db_file(1), version=2, template=(Inserted("b", "s3", 1, False, None),)
+    )
     text = staged(
         recipient.seal([(VersionKey("c1", 2), SecretBytes(b'{{ secret "b" }}'))], Entropy()),
         EnvelopeSuite.X25519,
         "s",
     )
-    outcome = node.table.apply([blue, red(db(1), API, reads_blue)], {**sealed, **text}, KEYS)
+    outcome = node.table.apply(
+        [blue, build_red_service(build_db_file(1), API, reads_blue)], {**sealed, **text}, KEYS
+    )
     errors = {result.service_id: result.error for result in outcome.results}
     assert errors["id-blue"] == ""
     assert "inserts secret b, which the service does not have" in errors["id-red"]
@@ -156,19 +187,19 @@ def test_template_can_insert_only_secrets_of_its_own_service(node: Node) -> None
 
 def test_rendered_file_expires_with_shortest_lease_of_its_secrets(node: Node) -> None:
     lease = Lease(Grant(0.0, 60.0))
-    short, kept = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0), API
-    by_node = replace(db(1), wipe_on_lease_loss=True)
+    short, kept = replace(build_db_file(1), wipe_on_lease_loss=True, lease_s=30.0), API
+    by_node = replace(build_db_file(1), wipe_on_lease_loss=True)
     for secrets, ends_s in (((kept, short), 30.0), ((by_node, kept), 60.0)):
-        file = template(*secrets)
+        file = build_template(*secrets)
         assert lease.covers(file, ends_s - 0.001)
         assert not lease.covers(file, ends_s)
-    assert lease.covers(template(kept), 1e9)
-    assert not lease.covers(template(kept, wipe_on_lease_loss=True), 60.0)
+    assert lease.covers(build_template(kept), 1e9)
+    assert not lease.covers(build_template(kept, wipe_on_lease_loss=True), 60.0)
 
 
 def test_lease_expiry_wipes_rendered_file_together_with_its_secret(node: Node) -> None:
-    secret = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)
-    held = red(secret, API, template(secret, API))
+    secret = replace(build_db_file(1), wipe_on_lease_loss=True, lease_s=30.0)
+    held = build_red_service(secret, API, build_template(secret, API))
     session = Session(FACTS, RevisionPair(1, "first", 1), (held,), Grant(0.0, 60.0), lambda: 0.5)
     assert session.on_tick(29.9) == []
     (wipe,) = session.on_tick(30.0)
@@ -180,8 +211,13 @@ def test_lease_expiry_wipes_rendered_file_together_with_its_secret(node: Node) -
 
 
 def test_rendered_template_survives_the_lease_expiry_of_an_unrelated_secret(node: Node) -> None:
-    leased = replace(db(1), wipe_on_lease_loss=True)
-    both = red(leased, API, template(API, target="b.txt", secret_id="c2"), template(leased, API))
+    leased = replace(build_db_file(1), wipe_on_lease_loss=True)
+    both = build_red_service(
+        leased,
+        API,
+        build_template(API, target="b.txt", secret_id="c2"),
+        build_template(leased, API),
+    )
     assert node.apply(both, c21=b'key={{ secret "api" }}') == ""
     node.table.wipe_lapsed(lambda file: file in both.files[1:3])
     assert node.read("b.txt") == b"key=key"
@@ -192,8 +228,8 @@ def test_rendered_template_survives_the_lease_expiry_of_an_unrelated_secret(node
 def test_lease_expiry_erases_only_the_expired_file_even_if_the_mount_is_nearly_full(node: Node):
     large = [replace(API, target=f"large{n}", name=f"large{n}", secret_id=f"l{n}") for n in "12345"]
     values = {f"{file.secret_id}1": file.name.encode() * 70_000 for file in large}
-    lapsing = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)
-    whole, kept = red(lapsing, *large), red(*large)
+    lapsing = replace(build_db_file(1), wipe_on_lease_loss=True, lease_s=30.0)
+    whole, kept = build_red_service(lapsing, *large), build_red_service(*large)
     assert node.apply(whole, **values) == ""
     with (node.config.mount_root / "red" / "pw").open("rb", buffering=0) as reader:
         node.table.wipe_lapsed(lambda file: file in large)
@@ -210,7 +246,9 @@ def test_rotated_json_secret_is_delivered_only_if_it_has_the_field_that_a_templa
     node: Node,
 ):
     def rotate(version: int, value: bytes, **texts: bytes) -> str:
-        service = red(db(version), template(db(version), version=2))
+        service = build_red_service(
+            build_db_file(version), build_template(build_db_file(version), version=2)
+        )
         return node.apply(service, **{f"s1{version}": value}, **texts)
 
     assert rotate(2, b'{"a": "dHdv"}', c12=b'{{ secret "db" | field "a" | base64-decode }}') == ""

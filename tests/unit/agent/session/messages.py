@@ -19,27 +19,29 @@ from tests.harness.fakes.session_driver import FACTS, KEYS
 RED, BLUE = "id-red", "id-blue"
 
 
-def file(name: str, version: int, target: str = "", **more) -> FileSpec:
+def build_file(name: str, version: int, target: str = "", **more) -> FileSpec:
     return FileSpec(target or name, name, name, version, None, None, 0o400, False, **more)
 
 
-def template(version: int) -> FileSpec:
-    return file("conf", 1, config=True, template=(Inserted("db", "db", version, False, None),))
+def build_template(version: int) -> FileSpec:
+    return build_file(
+        "conf", 1, config=True, template=(Inserted("db", "db", version, False, None),)
+    )
 
 
-def service(*files: FileSpec, spec_number: int = 1, **more) -> ServiceAssignment:
+def build_service(*files: FileSpec, spec_number: int = 1, **more) -> ServiceAssignment:
     return ServiceAssignment("id", "web", 20_001, 20_001, spec_number, files, **more)
 
 
-def new_session(highest: RevisionPair | None = None) -> Session:
+def build_session(highest: RevisionPair | None = None) -> Session:
     return Session(FACTS, highest, (), None, lambda: 0.5)
 
 
-def revision(number: int, counter: int = 1, unique: str = "first") -> RevisionPair:
+def build_revision(number: int, counter: int = 1, unique: str = "first") -> RevisionPair:
     return RevisionPair(counter, unique, number)
 
 
-def welcome(
+def build_welcome(
     lease_s: float = 60.0, capabilities: tuple[str, ...] = (wire.MAJORITY,)
 ) -> wire.Welcome:
     addresses, suite = (("m:1",), ("m:2",)), EnvelopeSuite.X25519
@@ -48,7 +50,7 @@ def welcome(
 
 def open_session(session: Session, link: int = 1) -> Session:
     session.on_connected(link, 0.0)
-    session.on_message(link, welcome(), 0.0)
+    session.on_message(link, build_welcome(), 0.0)
     return session
 
 

@@ -10,10 +10,10 @@ from strongroom.agent.session.detached import (
     select_remaining,
 )
 from strongroom.cluster.protocol import wire
-from tests.unit.agent.session.messages import file, service, template
+from tests.unit.agent.session.messages import build_file, build_service, build_template
 
-DB, API, CONFIG = file("db", 1), file("api", 1), file("plain", 1, config=True)
-SWAPPED, RENAMED = file("other", 1, "db"), file("db", 1, "renamed")
+DB, API, CONFIG = build_file("db", 1), build_file("api", 1), build_file("plain", 1, config=True)
+SWAPPED, RENAMED = build_file("other", 1, "db"), build_file("db", 1, "renamed")
 
 
 def add_lease(source, lease_s):
@@ -23,19 +23,19 @@ def add_lease(source, lease_s):
 @pytest.mark.parametrize(
     ("newer", "remains"),
     [
-        (service(API), False),
-        (service(SWAPPED), True),
-        (service(RENAMED), True),
-        (replace(service(fault="no space"), uid=0), False),
-        (replace(service(), uid=-1), False),
-        (replace(service(fault="damaged"), uid=-1), True),
-        (replace(service(fault="too large", withheld=(DB,)), uid=-1), True),
-        (replace(service(fault="too large", withheld=()), uid=-1), False),
+        (build_service(API), False),
+        (build_service(SWAPPED), True),
+        (build_service(RENAMED), True),
+        (replace(build_service(fault="no space"), uid=0), False),
+        (replace(build_service(), uid=-1), False),
+        (replace(build_service(fault="damaged"), uid=-1), True),
+        (replace(build_service(fault="too large", withheld=(DB,)), uid=-1), True),
+        (replace(build_service(fault="too large", withheld=()), uid=-1), False),
     ],
 )
 def test_detaching_a_secret_removes_only_the_config_files_that_contain_the_secret(newer, remains):
-    earlier = service(DB, template(1), CONFIG)
-    assert select_remaining(earlier, newer) == (earlier if remains else service(CONFIG))
+    earlier = build_service(DB, build_template(1), CONFIG)
+    assert select_remaining(earlier, newer) == (earlier if remains else build_service(CONFIG))
 
 
 @pytest.mark.parametrize("before", [False, True])
@@ -43,17 +43,17 @@ def test_detaching_a_secret_removes_only_the_config_files_that_contain_the_secre
 def test_service_update_keeps_certificate_files_only_if_the_certificate_stays_enabled(
     before, after
 ):
-    pair = service(certificate=before), service(certificate=after)
+    pair = build_service(certificate=before), build_service(certificate=after)
     expected = set(wire.CERTIFICATE_TARGETS) if before and after else set()
     assert list_targets(select_remaining(*pair)) == expected
     assert loses_files(*pair) == (before and not after)
 
 
 @pytest.mark.parametrize(
-    ("newer", "loses"), [(file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
+    ("newer", "loses"), [(build_file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
 )
 def test_replacing_or_renaming_a_secret_removes_its_file_but_rotating_it_does_not(newer, loses):
-    assert loses_files(service(DB, API), service(newer, API)) == loses
+    assert loses_files(build_service(DB, API), build_service(newer, API)) == loses
 
 
 @pytest.mark.parametrize(
@@ -75,20 +75,20 @@ def test_changed_lease_duration_applies_to_a_file_that_is_already_mounted(before
     """
 
     def mounted(lease_s):
-        inserts = (add_lease(template(1).template[0], lease_s),)
-        return service(add_lease(DB, lease_s), replace(template(1), template=inserts))
+        inserts = (add_lease(build_template(1).template[0], lease_s),)
+        return build_service(add_lease(DB, lease_s), replace(build_template(1), template=inserts))
 
-    assert select_remaining(mounted(before_s), service(newer, add_lease(API, 10))) == mounted(
+    assert select_remaining(mounted(before_s), build_service(newer, add_lease(API, 10))) == mounted(
         after_s
     )
 
 
 def test_unchanged_template_metadata_is_not_duplicated_in_memory():
-    earlier = service(template(1), DB)
+    earlier = build_service(build_template(1), DB)
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
 
 
 def test_search_for_files_that_contain_a_secret_includes_rendered_templates():
-    earlier = service(DB, API, template(1), CONFIG)
+    earlier = build_service(DB, API, build_template(1), CONFIG)
     assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
     assert find_other_secrets(earlier, {"db"}) == {"api"}

@@ -7,18 +7,18 @@ from strongroom.agent.session.assignments import version_key
 from strongroom.agent.session.holdings import AssignmentState
 from strongroom.cluster.pki.node_envelope import SealedValue
 from strongroom.cluster.protocol import wire
-from tests.unit.agent.session.messages import file, revision, service
+from tests.unit.agent.session.messages import build_file, build_revision, build_service
 
-DB, API = file("db", 1), file("api", 1)
+DB, API = build_file("db", 1), build_file("api", 1)
 LEASED = replace(DB, wipe_on_lease_loss=True, lease_s=30.0)
 
 
-def build_service(name, **fields):
-    return replace(service(file(name, 1), **fields), service_id=name)
+def build_named_service(name, **fields):
+    return replace(build_service(build_file(name, 1), **fields), service_id=name)
 
 
 def accept(state, *services):
-    state.accept(revision(1), {assigned.service_id: assigned for assigned in services})
+    state.accept(build_revision(1), {assigned.service_id: assigned for assigned in services})
 
 
 def stage(state, **sizes):
@@ -34,26 +34,28 @@ def fail(state, service_id):
 
 
 def list_suspended(state):
-    services = state.work(revision(1), lambda _: True).services
+    services = state.work(build_revision(1), lambda _: True).services
     return {assigned.service_id: assigned.fault for assigned in services if assigned.fault}
 
 
 def test_lease_expiry_of_one_secret_does_not_discard_unexpired_secrets():
-    other = replace(service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other")
-    state = AssignmentState(None, [service(LEASED, API), other])
+    other = replace(
+        build_service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other"
+    )
+    state = AssignmentState(None, [build_service(LEASED, API), other])
     stage(state, db=10)
     assert state.lapsed() == {}
-    assert state.lapse(lambda mounted: mounted != LEASED) == (service(API),)
+    assert state.lapse(lambda mounted: mounted != LEASED) == (build_service(API),)
     assert [key.secret_id for key in state.held()] == ["api", "long"]
 
 
 def test_shortest_lease_is_computed_only_from_files_that_can_expire():
     files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
-    assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
+    assert AssignmentState(None, [build_service(*files)]).shortest_lease_s() == 30.0
 
 
 def test_restarted_agent_does_not_report_a_redelivered_secret_as_expired():
-    state = AssignmentState(None, [service(replace(LEASED, version=2))])
+    state = AssignmentState(None, [build_service(replace(LEASED, version=2))])
     state.adopt_lapsed({"id": (LEASED,)})
     assert state.lapsed() == {}
 
@@ -67,18 +69,18 @@ def test_node_reports_holding_a_secret_as_soon_as_the_value_arrives():
 
 
 def test_list_of_secret_names_on_a_node_excludes_configs():
-    assert AssignmentState(None, [service(DB, file("conf", 1, config=True))]).names() == {
-        "db": "db"
-    }
+    assert AssignmentState(
+        None, [build_service(DB, build_file("conf", 1, config=True))]
+    ).names() == {"db": "db"}
 
 
 def test_unchanged_service_definition_is_not_duplicated_in_memory():
-    known = service(DB)
-    assert AssignmentState(None, [known]).compact(service(DB)) is known
+    known = build_service(DB)
+    assert AssignmentState(None, [known]).compact(build_service(DB)) is known
 
 
 def test_agent_ignores_a_request_to_keep_the_files_of_an_unknown_service():
-    retained = service(spec_number=wire.RETAINED, retained=("db",))
+    retained = build_service(spec_number=wire.RETAINED, retained=("db",))
     assert AssignmentState(None, []).with_retained({"id": retained}) == {}
 
 
@@ -88,8 +90,8 @@ def test_agent_ignores_a_request_to_keep_the_files_of_an_unknown_service():
 def test_node_reports_the_old_secret_version_until_the_new_one_is_mounted(
     is_assigned, error, spec_number
 ):
-    state = AssignmentState(None, [service(DB)])
-    accept(state, *[service(file("db", 2), spec_number=2)] * is_assigned)
+    state = AssignmentState(None, [build_service(DB)])
+    accept(state, *[build_service(build_file("db", 2), spec_number=2)] * is_assigned)
     state.record_results(
         [wire.ServiceResult("id", (version_key(DB),), error, spec_number)], complete=True
     )
@@ -98,21 +100,22 @@ def test_node_reports_the_old_secret_version_until_the_new_one_is_mounted(
 
 def test_agent_pauses_delivery_to_a_new_service_that_the_manager_marked_as_faulty():
     state = AssignmentState(None, [])
-    accept(state, service(fault="damaged"))
+    accept(state, build_service(fault="damaged"))
     assert list_suspended(state) == {"id": "damaged"}
 
 
 @pytest.mark.parametrize(
-    ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
+    ("between", "lasts"),
+    [([], False), ([build_service(API)], False), ([build_service(fault="damaged")], True)],
 )
 def test_delivery_to_a_failed_service_stays_paused_until_the_service_is_changed_or_removed(
     between, lasts
 ):
-    state = AssignmentState(None, [service(DB)])
+    state = AssignmentState(None, [build_service(DB)])
     fail(state, "id")
-    assert state.lacks([service(API)], lambda _: True)
+    assert state.lacks([build_service(API)], lambda _: True)
     accept(state, *between)
-    accept(state, service(DB))
+    accept(state, build_service(DB))
     assert bool(list_suspended(state)) == lasts
 
 
@@ -124,7 +127,7 @@ def test_failed_removal_of_a_service_is_retried():
 
 
 def test_receiving_a_duplicate_of_a_delivered_secret_causes_no_out_of_memory_failure():
-    state = AssignmentState(None, [service(DB)], staged_bytes=10)
+    state = AssignmentState(None, [build_service(DB)], staged_bytes=10)
     stage(state, db=11)
     assert list_suspended(state) == {}
 
@@ -134,7 +137,7 @@ def test_delivery_that_ran_out_of_memory_is_retried_only_if_the_secrets_fit_in_t
     size, fits
 ):
     state = AssignmentState(None, [], staged_bytes=10, size_bytes=8)
-    accept(state, service(DB, API), build_service("small"))
+    accept(state, build_service(DB, API), build_named_service("small"))
     stage(state, small=5, db=size)
     assert ("size_bytes" not in list_suspended(state)["id"]) == fits
     assert state.may_heal("id") == fits
@@ -144,11 +147,11 @@ def test_delivery_that_ran_out_of_memory_is_retried_only_if_the_secrets_fit_in_t
 
 def test_failed_delivery_is_retried_after_a_service_update_on_a_node_with_no_memory_limit():
     state = AssignmentState(None, [])
-    accept(state, service(DB))
+    accept(state, build_service(DB))
     stage(state, db=10)
     fail(state, "id")
     assert not state.may_heal("id")
-    accept(state, service(DB, spec_number=2))
+    accept(state, build_service(DB, spec_number=2))
     assert list_suspended(state)
     state.resume_dropped()
     assert not list_suspended(state)
@@ -160,9 +163,9 @@ def test_deliveries_that_failed_for_lack_of_memory_are_retried_in_turn():
     for _ in range(4):
         accept(
             state,
-            build_service("red"),
-            build_service("blue"),
-            build_service("broken", fault="damaged"),
+            build_named_service("red"),
+            build_named_service("blue"),
+            build_named_service("broken", fault="damaged"),
         )
         stage(state, other=5, red=9, blue=10, broken=8)
         state.resume_dropped()
@@ -172,7 +175,7 @@ def test_deliveries_that_failed_for_lack_of_memory_are_retried_in_turn():
 
 
 def test_unreadable_secret_version_counts_as_missing_until_the_manager_resends_it():
-    state = AssignmentState(None, [service(DB)])
+    state = AssignmentState(None, [build_service(DB)])
     state.unreadable = frozenset({version_key(DB)})
     assert state.held() == ()
     stage(state, db=10)
@@ -180,42 +183,46 @@ def test_unreadable_secret_version_counts_as_missing_until_the_manager_resends_i
 
 
 def test_wiping_a_secret_file_removes_only_that_secret_from_the_node_inventory():
-    state = AssignmentState(None, [service(DB, API), build_service("other")])
-    state.note_mounted([service(API)])
+    state = AssignmentState(None, [build_service(DB, API), build_named_service("other")])
+    state.note_mounted([build_service(API)])
     assert [key.secret_id for key in state.held()] == ["api", "other"]
 
 
 @pytest.mark.parametrize(("target", "lease_s"), [("db", 30.0), ("other", float("inf"))])
 def test_secret_file_left_in_place_by_a_failed_update_can_still_expire(target, lease_s):
-    state = AssignmentState(None, [service(LEASED)])
-    accept(state, service(file("other", 1, target)))
+    state = AssignmentState(None, [build_service(LEASED)])
+    accept(state, build_service(build_file("other", 1, target)))
     fail(state, "id")
     assert state.shortest_lease_s() == lease_s
 
 
 def test_agent_carries_over_existing_secret_files_only_if_the_manager_asks():
-    sent = {"id": service(fault="too large", withheld=(API,))}
-    assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
+    sent = {"id": build_service(fault="too large", withheld=(API,))}
+    assert AssignmentState(None, [build_service(DB, API)]).with_retained(sent) == sent
 
 
 @pytest.mark.parametrize(
     ("sent", "resumes"),
-    [(service(DB), False), (service(fault="damaged"), False), (service(DB, API), True)],
+    [
+        (build_service(DB), False),
+        (build_service(fault="damaged"), False),
+        (build_service(DB, API), True),
+    ],
 )
 def test_paused_secret_delivery_resumes_only_if_the_service_definition_changes(sent, resumes):
-    state = AssignmentState(None, [service(DB)])
+    state = AssignmentState(None, [build_service(DB)])
     fail(state, "id")
     state.resume_changed({})
     state.resume_changed({"id": sent})
     assert (list_suspended(state) == {}) == resumes
 
 
-@pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
+@pytest.mark.parametrize("others", [{}, {"other": replace(build_service(DB), service_id="other")}])
 def test_agent_does_not_request_a_secret_that_only_a_failed_service_needs(others):
     state = AssignmentState(None, [])
     stage(state, db=10)
-    accept(state, service(DB))
+    accept(state, build_service(DB))
     fail(state, "id")
-    manifest = {"id": service(DB), **others}
+    manifest = {"id": build_service(DB), **others}
     state.resume_changed(manifest)
     assert state.lacks(manifest.values(), lambda _: True) == bool(others)

@@ -16,9 +16,9 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     ServiceResult,
 )
-from tests.unit.agent.session.messages import file, service, template
+from tests.unit.agent.session.messages import build_file, build_service, build_template
 
-LEASED = msgspec.structs.replace(file("db", 2), wipe_on_lease_loss=True)
+LEASED = msgspec.structs.replace(build_file("db", 2), wipe_on_lease_loss=True)
 REVISION = RevisionPair(2, "restored", 1)
 
 
@@ -38,21 +38,21 @@ def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> 
 def test_agent_remembers_an_expired_secret_without_requesting_its_value_again(
     tmp_path: Path, restarts: bool
 ) -> None:
-    state = AssignmentState(None, [service(LEASED)])
+    state = AssignmentState(None, [build_service(LEASED)])
     state.lapse(lambda _file: False)
     for _ in range(2):
         if restarts:
             LapsedList(tmp_path / "list").save(state.lapsed())
-            state = AssignmentState(None, [service()])
+            state = AssignmentState(None, [build_service()])
             state.adopt_lapsed(LapsedList(tmp_path / "list").load())
         assert ("db", 2, True) in [
             (held.name, held.version, held.is_lapsed) for held in state.inventory()
         ]
-        apply_without_files(state, service(template(1), retained=("db",)))
+        apply_without_files(state, build_service(build_template(1), retained=("db",)))
         assert state.uncovered(covers) == {("id", "db"), ("id", "conf")}
         assert state.held() == ()
         assert state.shortest_lease_s() > 0
-    apply_without_files(state, service())
+    apply_without_files(state, build_service())
     assert state.inventory() == []
     assert state.lapsed() == {}
 

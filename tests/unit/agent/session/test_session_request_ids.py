@@ -7,7 +7,13 @@ from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import VersionKey
 from tests.harness.fakes.scripted_peer import build_service_assignment
-from tests.unit.agent.session.messages import RED, new_session, open_session, revision, seal_values
+from tests.unit.agent.session.messages import (
+    RED,
+    build_revision,
+    build_session,
+    open_session,
+    seal_values,
+)
 
 FIRST, SECOND = "a" * 26, "b" * 26
 HELD = wire.ServiceResult(RED, (VersionKey("a", 1),))
@@ -22,14 +28,14 @@ def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
 
 
 def test_successful_file_update_logs_its_request_id_only_once() -> None:
-    session = open_session(new_session())
+    session = open_session(build_session())
     assert list_request_ids(
-        session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)
+        session.on_message(1, wire.Snapshot(build_revision(1), (), (FIRST,)), 0.0)
     ) == [(FIRST,)]
-    session.on_applied(revision(1), (), (), 0.0)
-    delta = wire.Delta(revision(1), revision(2), (), (), (SECOND,))
+    session.on_applied(build_revision(1), (), (), 0.0)
+    delta = wire.Delta(build_revision(1), build_revision(2), (), (), (SECOND,))
     assert list_request_ids(session.on_message(1, delta, 0.0)) == [(SECOND,)]
-    session.on_applied(revision(2), (), (), 0.0)
+    session.on_applied(build_revision(2), (), (), 0.0)
     assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
@@ -38,51 +44,55 @@ def test_each_retry_of_a_file_update_logs_the_original_request_id() -> None:
     fails, each retry must carry that id again, along with the ids of any later requests, newest
     first.
     """
-    session = open_session(new_session())
+    session = open_session(build_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))
-    session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
-    session.on_applied(revision(1), (BROKEN,), (), 0.0)
-    delta = wire.Delta(revision(1), revision(2), (), (), (SECOND, FIRST))
+    session.on_message(1, wire.Snapshot(build_revision(1), (red,), (FIRST,)), 0.0)
+    session.on_applied(build_revision(1), (BROKEN,), (), 0.0)
+    delta = wire.Delta(build_revision(1), build_revision(2), (), (), (SECOND, FIRST))
     assert list_request_ids(session.on_message(1, delta, 0.0)) == [(SECOND, FIRST)]
-    session.on_applied(revision(2), (BROKEN,), (), 0.0)
+    session.on_applied(build_revision(2), (BROKEN,), (), 0.0)
     assert list_request_ids(session.on_tick(RETRY_FAILED_S)) == [(SECOND, FIRST)]
-    session.on_applied(revision(2), (HELD,), (), RETRY_FAILED_S)
+    session.on_applied(build_revision(2), (HELD,), (), RETRY_FAILED_S)
     assert list_request_ids(session.on_node_change(RETRY_FAILED_S)) == [()]
 
 
 def test_delayed_secret_delivery_is_logged_with_the_original_request_id() -> None:
     """The agent delays the delivery until a manager grants it a lease to keep secret files."""
-    session = open_session(new_session())
+    session = open_session(build_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     snapshot = wire.Snapshot(
-        revision(1), (build_service_assignment("red", ("a", 1), wipe=True),), (FIRST,)
+        build_revision(1), (build_service_assignment("red", ("a", 1), wipe=True),), (FIRST,)
     )
     (work,) = [e for e in session.on_message(1, snapshot, 0.0) if isinstance(e, effects.Apply)]
     assert work.services[0].files == ()
-    session.on_applied(revision(1), (wire.ServiceResult(RED, ()),), (), 0.0)
+    session.on_applied(build_revision(1), (wire.ServiceResult(RED, ()),), (), 0.0)
     assert list_request_ids(session.on_message(1, wire.Lease(1, 60.0), 0.0)) == [(FIRST,)]
-    session.on_applied(revision(1), (HELD,), (), 0.0)
+    session.on_applied(build_revision(1), (HELD,), (), 0.0)
     assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
 def test_request_id_of_a_rejected_update_is_not_logged() -> None:
-    session = open_session(new_session())
-    session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
-    gap = wire.Delta(revision(7), revision(8), (), (), (FIRST,))
+    session = open_session(build_session())
+    session.on_message(1, wire.Snapshot(build_revision(1), ()), 0.0)
+    gap = wire.Delta(build_revision(7), build_revision(8), (), (), (FIRST,))
     assert list_request_ids(session.on_message(1, gap, 0.0)) == []
-    assert list_request_ids(session.on_message(1, wire.Snapshot(revision(8), ()), 0.0)) == [()]
+    assert list_request_ids(session.on_message(1, wire.Snapshot(build_revision(8), ()), 0.0)) == [
+        ()
+    ]
 
 
 def test_agent_forgets_request_ids_when_its_node_is_evicted() -> None:
-    session = open_session(new_session())
+    session = open_session(build_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))
-    session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
-    session.on_applied(revision(1), (BROKEN,), (), 0.0)
+    session.on_message(1, wire.Snapshot(build_revision(1), (red,), (FIRST,)), 0.0)
+    session.on_applied(build_revision(1), (BROKEN,), (), 0.0)
     session.on_message(1, wire.Wipe("evicted"), 0.0)
     open_session(session, link=2)
-    assert list_request_ids(session.on_message(2, wire.Snapshot(revision(2), ()), 0.0)) == [()]
+    assert list_request_ids(session.on_message(2, wire.Snapshot(build_revision(2), ()), 0.0)) == [
+        ()
+    ]
 
 
 @pytest.mark.parametrize(
@@ -94,8 +104,8 @@ def test_malformed_request_id_is_not_logged(hostile: str) -> None:
     """A manager's update lists the ids of the API requests that caused it, for the agent's log. The
     agent leaves out a malformed id, but still applies the update and logs the valid ids.
     """
-    session = open_session(new_session())
-    snapshot = wire.Snapshot(revision(1), (), (hostile, FIRST, hostile))
+    session = open_session(build_session())
+    snapshot = wire.Snapshot(build_revision(1), (), (hostile, FIRST, hostile))
     read = wire.decode_from_manager(wire.encode(snapshot))
     assert list_request_ids(session.on_message(1, read, 0.0)) == [(FIRST,)]
 
@@ -104,13 +114,13 @@ def test_number_of_request_ids_per_log_line_is_limited() -> None:
     ids = tuple(
         f"{'a' * 22}{a}{b}{c}{d}" for a in "abc" for b in "abc" for c in "abc" for d in "abc"
     )
-    session = open_session(new_session())
+    session = open_session(build_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
     red = build_service_assignment("red", ("a", 1))
-    session.on_message(1, wire.Snapshot(revision(1), (red,), ids), 0.0)
-    session.on_applied(revision(1), (BROKEN,), (), 0.0)
+    session.on_message(1, wire.Snapshot(build_revision(1), (red,), ids), 0.0)
+    session.on_applied(build_revision(1), (BROKEN,), (), 0.0)
     more = tuple(request_id.replace("a", "z") for request_id in ids)
-    delta = wire.Delta(revision(1), revision(2), (), (), (*more, *more))
+    delta = wire.Delta(build_revision(1), build_revision(2), (), (), (*more, *more))
     (line,) = list_request_ids(session.on_message(1, delta, 0.0))
     assert len(line) == len(set(line)) == wire.REQUEST_IDS
     assert line[: len(more)] == more, "what is new goes before what failed earlier"

@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.deliveries import (
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.records.services import FailureAction
-from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, operator
+from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, build_operator
 from tests.unit.control.rollout_lab import CANARY, Fleet
 
 
@@ -247,8 +247,8 @@ async def test_auditor_and_unrelated_deployer_cannot_pause_a_rollout(fleet: Flee
         await fleet.actions.pause(fleet.lab.context(DEPLOYER), rollout)
     assert fleet.status.list(DEPLOYER)["rollouts"] == []
     with pytest.raises(PermissionDenied):
-        await fleet.actions.pause(fleet.lab.context(operator("aud", Role.AUDITOR)), rollout)
-    (newest, *_) = fleet.status.list(operator("aud", Role.AUDITOR))["rollouts"]
+        await fleet.actions.pause(fleet.lab.context(build_operator("aud", Role.AUDITOR)), rollout)
+    (newest, *_) = fleet.status.list(build_operator("aud", Role.AUDITOR))["rollouts"]
     assert newest["id"] == rollout
     assert newest["state"] == "running"
     assert newest["before"] == 1

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import TokenRole
-from tests.unit.control.lab import ADMIN, AUDITOR, ControlLab, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, ControlLab, build_operator
 
 HERE = "127.0.0.1"
 
@@ -475,7 +475,7 @@ async def test_deployer_cannot_be_created_without_labels(lab: ControlLab) -> Non
 
 
 async def test_only_admins_make_tokens_and_operators(lab: ControlLab) -> None:
-    for principal in (AUDITOR, operator("dan", Role.DEPLOYER, team="red")):
+    for principal in (AUDITOR, build_operator("dan", Role.DEPLOYER, team="red")):
         context = lab.context(principal)
         with pytest.raises(PermissionDenied):
             await lab.tokens.create(context, TokenDraft(role="worker", ttl_s=3600))

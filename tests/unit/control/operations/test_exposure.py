@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import Stored, View
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_operator
 from tests.unit.control.operations.deliveries import PAIR, deliver, get_receipts, lab
 from tests.unit.dispatcher.lab import DispatchLab
 
@@ -126,7 +126,7 @@ async def test_secret_where_command_is_paginated_by_node(lab: DispatchLab) -> No
 
 async def test_delivery_matrix_hides_secrets_outside_a_deployers_scope(lab: DispatchLab) -> None:
     await deliver(lab, await lab.deploy_service("db"))
-    outsider = operator("eve", Role.DEPLOYER, team="blue")
+    outsider = build_operator("eve", Role.DEPLOYER, team="blue")
     assert Deliveries(lab.requests).matrix(outsider, limit=10)["secrets"] == []
     assert Deliveries(lab.requests).matrix(outsider, limit=10)["nodes"] == []
 
@@ -324,7 +324,7 @@ async def test_truncated_delivery_report_still_counts_all_deliveries(lab: Dispat
     assert stored is not None
     for receipt in build_view_with_receipts(stored.record.id, ROWS + 10).receipts.values():
         lab.view.put(receipt)
-    response = lab.exposure.where(operator("ada", ADMIN.role), "db")
+    response = lab.exposure.where(build_operator("ada", ADMIN.role), "db")
     assert len(get_receipts(response)) == ROWS
     assert response["left_out"] == 10
     versions = response["versions"]

@@ -22,15 +22,15 @@ from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
 from strongroom.cluster.store.steps import Write
 from tests.harness.components.stores import build_node_record, open_sqlite_store
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_operator
 
-BOB = operator("bob", Role.ADMIN)
+BOB = build_operator("bob", Role.ADMIN)
 
 
 async def add_admin(lab, name, by=ADMIN):
     lab.clock.advance(timedelta(seconds=1))
     await lab.operators.add(lab.context(by), OperatorDraft(name=name, role="admin"))
-    return operator(name, Role.ADMIN)
+    return build_operator(name, Role.ADMIN)
 
 
 def list_leftovers(lab, principal=ADMIN):

@@ -13,7 +13,7 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from tests.harness.components.stores import StoreFixture
-from tests.unit.control.lab import AUDITOR, DEPLOYER, build_service_draft, operator
+from tests.unit.control.lab import AUDITOR, DEPLOYER, build_operator, build_service_draft
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.operations.rotating import FakeRotations, add_schedule
 from tests.unit.control.rotation_lab import RotationLab
@@ -161,7 +161,7 @@ async def test_repeating_an_eviction_starts_no_second_rotation(lab: DispatchLab)
     assert len(begun) == 1
     await evictions.evict(context, "n1", Eviction(rotate=True))
     await lab.write(OperatorRecord(id="eve", role=OperatorRole.ADMIN, created_at=0.0))
-    other = lab.context(operator("eve", Role.ADMIN))
+    other = lab.context(build_operator("eve", Role.ADMIN))
     assert get_outcomes(await evictions.evict(other, "n1", Eviction(rotate=True))) == {
         "db": "rotating"
     }

@@ -21,7 +21,7 @@ from strongroom.cluster.store.records.members import (
     TeamRecord,
     TokenRole,
 )
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_service_draft, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_operator, build_service_draft
 from tests.unit.control.operations.teams import PROD, confine, reserve
 
 RED, BLUE = {"team": "red"}, {"team": "blue"}
@@ -31,7 +31,7 @@ async def add_team_member(lab, name, grants):
     await lab.write(OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0))
     members = {name: Level.CONTROL}
     await lab.write(TeamRecord(id=name, members=members, groups={}, grants=grants, created_at=0.0))
-    identity = operator(name, Role.MEMBER).identity
+    identity = build_operator(name, Role.MEMBER).identity
     granted = grants_of(lab.view, lab.view.operators[name].record)
     return Principal(identity, str(identity), Role.MEMBER, grants=granted)
 

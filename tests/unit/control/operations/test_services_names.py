@@ -35,14 +35,14 @@ from tests.unit.control.lab import (
     DEPLOYER,
     MANAGER,
     ControlLab,
+    build_operator,
     build_service_draft,
-    operator,
 )
 
 RED = {"team": "red"}
 BLUE = {"team": "blue"}
-BEA = operator("bea", Role.DEPLOYER, team="blue")
-BOB = operator("bob", Role.DEPLOYER, team="blue")
+BEA = build_operator("bea", Role.DEPLOYER, team="blue")
+BOB = build_operator("bob", Role.DEPLOYER, team="blue")
 OUTSIDE = [{"uid": 1_000}, {"uid": 19_999}, {"uid": 60_000}, {"uid": 21_000, "gid": 27}]
 
 

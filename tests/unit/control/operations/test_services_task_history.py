@@ -20,8 +20,8 @@ from tests.unit.control.lab import (
     AUDITOR,
     DEPLOYER,
     ControlLab,
+    build_operator,
     build_service_draft,
-    operator,
 )
 
 
@@ -52,7 +52,7 @@ async def test_task_history_names_the_operator_who_drained_the_node(lab: Control
     with pytest.raises(PermissionDenied):
         await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
     await lab.write(OperatorRecord(id="eve", role=OperatorRole.ADMIN, created_at=0.0))
-    context = lab.context(operator("eve", Role.ADMIN))
+    context = lab.context(build_operator("eve", Role.ADMIN))
     await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
     await lab.run_rounds(lab.duty())
     why = f"node n1 is drained by {ADMIN.name}"

@@ -17,8 +17,8 @@ from tests.unit.control.lab import (
     AUDITOR,
     DEPLOYER,
     ControlLab,
+    build_operator,
     build_service_draft,
-    operator,
 )
 
 RED = {"team": "red"}
@@ -132,7 +132,7 @@ async def test_deployer_sees_only_the_project_quotas_that_apply_to_their_labels(
     await projects.create(
         lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_secrets=0)
     )
-    narrow = operator("nat", Role.DEPLOYER, team="red", env="prod")
+    narrow = build_operator("nat", Role.DEPLOYER, team="red", env="prod")
     for principal in (DEPLOYER, narrow):
         assert [shown["name"] for shown in projects.list(principal)["projects"]] == ["reds"]
     with pytest.raises(QuotaReached, match="cost=blue has a project") as refused:

@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Write
 from tests.harness.components.stores import StoreFixture
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_operator
 from tests.unit.features.audit_reports.reading import read_audit_entries
 
 
@@ -208,7 +208,7 @@ async def test_admin_can_verify_the_audit_log_while_auditors_flood_the_verificat
     admins out by filling that queue.
     """
     query = AuditQuery(lab.requests)
-    auditors = [operator(f"aud{number}", Role.AUDITOR) for number in range(9)]
+    auditors = [build_operator(f"aud{number}", Role.AUDITOR) for number in range(9)]
     async with query._verifying:
         tasks = [
             asyncio.create_task(query.verify(auditor)) for auditor in auditors for _ in range(9)

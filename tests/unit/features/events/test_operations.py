@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from tests.harness.components.stores import StoreFixture
 from tests.unit.control.fixtures import lab, second, stores
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_operator
 from tests.unit.features.events.reading import (
     ALL,
     get_current_revision,
@@ -145,7 +145,7 @@ async def test_deployer_sees_no_node_events_even_without_a_label_restriction(
     since = get_current_revision(lab)
     await lab.join("n1")
     await lab.create_secret("db")
-    found = await read_events(events, since, operator("dora", Role.DEPLOYER))
+    found = await read_events(events, since, build_operator("dora", Role.DEPLOYER))
     assert summarise_events(found) == [("secret", "create", "db")]
 
 

@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk, LogLine
 from tests.unit.control.fixtures import lab, stores
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_operator
 from tests.unit.features.service_logs.logging_service import (
     LoggingService,
     list_log_texts,
@@ -182,7 +182,7 @@ async def flood_with_reads(
     Return the asyncio tasks of the requests that were not refused, and their number.
     """
     stage.nodes.gate.clear()
-    team = [operator(f"d{number}", Role.DEPLOYER, team="red") for number in range(9)]
+    team = [build_operator(f"d{number}", Role.DEPLOYER, team="red") for number in range(9)]
     reading = [
         asyncio.create_task(read_logs(stage, principal=user)) for user in team for _ in range(9)
     ]

@@ -8,7 +8,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import ADMIN, operator
+from tests.unit.control.lab import ADMIN, build_operator
 from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_decide
 
 
@@ -38,7 +38,7 @@ async def list_doubts(lab, principal, *, owner_decides=False):
 
 @pytest.mark.threat("T-207")
 @pytest.mark.parametrize(
-    ("principal", "name"), [(ADMIN, "trial"), (operator("bea", Role.DEPLOYER, **BLUE), "")]
+    ("principal", "name"), [(ADMIN, "trial"), (build_operator("bea", Role.DEPLOYER, **BLUE), "")]
 )
 async def test_crashed_service_is_named_only_to_those_who_see_it(lab, principal, name):
     expected = {"service": name, "node": "n1", "doubt": "restart_failed"}

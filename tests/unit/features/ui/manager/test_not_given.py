@@ -7,7 +7,7 @@ from strongroom.cluster.control.policy import Role
 from strongroom.cluster.features.ui.manager import topology
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import LostVersion
-from tests.unit.control.lab import operator
+from tests.unit.control.lab import build_operator
 from tests.unit.control.operations.deliveries import deliver, lab
 from tests.unit.features.ui.manager.views import mark_restored, read_topology
 
@@ -48,4 +48,4 @@ async def test_secret_that_a_node_once_had_is_not_listed_as_never_delivered(lab)
 @pytest.mark.parametrize("role", sorted(set(Role) - {Role.ADMIN, Role.AUDITOR}))
 async def test_only_admins_and_auditors_may_list_undelivered_secrets(lab, role):
     with pytest.raises(PermissionDenied):
-        topology.TopologyReader(lab.requests).read(operator("eve", role), not_given=True)
+        topology.TopologyReader(lab.requests).read(build_operator("eve", role), not_given=True)
