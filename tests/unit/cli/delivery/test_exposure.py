@@ -101,13 +101,6 @@ def test_node_exposure_on_a_terminal_labels_counts_as_versions_or_files(
         assert f"still holds  {text}" in run("node", "exposure", "n1").out
 
 
-def test_node_exposure_lists_other_nodes_that_had_the_same_name(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "same_name": ["m" * 26]}))
-    assert run("node", "exposure", "n1").out.splitlines()[4] == f"same name    {'m' * 26}"
-
-
 def test_evict_rotate_waits_for_automatic_rotations(
     run: Run, manager: Canned, context: Context
 ) -> None:

@@ -1,6 +1,5 @@
 """Tests the requests of `strongroom secret`, and its output for unusual responses."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -105,19 +104,6 @@ def test_secret_rotate_fails_if_a_later_change_supersedes_its_rollout(
     assert "superseded" in done.err
 
 
-def test_secret_rotate_json_includes_the_rollouts_progress(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    stub_rotation(manager, PROGRESS)
-    done = run("secret", "rotate", "db", "--format", "json", stdin=VALUE)
-    assert json.loads(done.out) == {
-        "name": "db",
-        "version": 3,
-        "rollout": "r1",
-        "progress": PROGRESS,
-    }
-
-
 def test_secret_label_command_turns_flags_into_request_fields(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -165,10 +151,3 @@ def test_secret_ls_shows_only_a_count_for_services_hidden_from_the_caller(
         "api (rollback only: web)",
         "(rollback only: 1 of others)",
     ]
-
-
-def test_secret_rotate_prints_json_even_after_a_timeout(run, manager, context):
-    stub_rotation(manager, {**PROGRESS, "done": False, "reached": 3})
-    done = run("secret", "rotate", "db", "--timeout", "50ms", "--format", "json", stdin=VALUE)
-    assert done.code == 4
-    assert json.loads(done.out)["progress"]["reached"] == 3

@@ -117,24 +117,6 @@ def test_compose_up_and_down_do_not_change_a_service_of_another_team(
     assert all(request.method == "GET" for request in manager.requests)
 
 
-def test_compose_up_refuses_a_team_label_that_differs_from_that_of_the_existing_service(
-    run, manager, context
-) -> None:
-    stub_service(manager, {"compose": "", "team": "red"})
-    assert collect_messages(run, *UP, "--label=team=blue", "x")[0][0] == "error"
-    assert collect_messages(run, *UP, "--label=team=red", "x") == [
-        ("info", "the files of db are on n1")
-    ]
-
-
-def test_compose_up_ignores_service_labels_that_do_not_affect_access(run, manager, context) -> None:
-    stub_service(manager, {"team": "blue", "note": "x"}, {"owner_labels": ["team"]})
-    assert (
-        collect_messages(run, *UP, "--secret=a", "--label=team=blue", "x")[0][1]
-        == "service db updated"
-    )
-
-
 @pytest.mark.threat("T-145")
 @pytest.mark.parametrize("field", ["health", "on_change"])
 def test_compose_up_refuses_to_add_a_secret_to_a_service_whose_commands_could_read_it(

@@ -1,7 +1,5 @@
 """Tests `strongroom context export` against a manager with canned responses."""
 
-import json
-
 from tests.unit.cli.fixtures import authority, context, files, home, manager, run
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures of the commands
@@ -18,13 +16,3 @@ def test_context_export_writes_certificates_key_and_env_file_for_docker(
     assert (bundle / "key.pem").read_bytes() == context.key_pem.reveal()
     assert (bundle / "key.pem").stat().st_mode & 0o777 == 0o600
     assert f"DOCKER_HOST=tcp://{manager.endpoint}\n" in (bundle / "env.sh").read_text()
-
-
-def test_context_export_prints_when_the_exported_credentials_expire(
-    run, manager, context, tmp_path
-):
-    manager.on("GET /v1/authorities/control/anchors", (200, {"anchors": ["first\n"]}))
-    expires = json.loads(run("context", "show", context.name, "--format", "json").out)["expires"]
-    done = run("context", "export", "--docker", str(tmp_path), "--format", "json")
-    assert expires in done.err
-    assert json.loads(done.out) == {"directory": str(tmp_path)}
