@@ -32,8 +32,14 @@ def parse_duration(svg):
 
 
 def test_readme_places_its_animation_below_the_quick_start_commands(root):
-    opening = (root / "README.md").read_text().partition("\n## ")[0]
+    opening = (root / "README.md").read_text().partition("\n## Three uses")[0]
     assert re.search(rf"(?s)\nmake lab .*\nmake test .*<img src=.{RECORDING}. alt=.\w", opening)
+
+
+def test_readme_animation_opens_with_a_full_screen(svg):
+    skipped_s = float(re.search(r"step-end -?([\d.]*)", svg)[1] or 0)
+    still_to_come = {text for text, start_s in list_last_screen(svg) if start_s > skipped_s}
+    assert still_to_come <= {"logging in with battery-staple"}
 
 
 def test_readme_animation_stays_within_its_duration_and_file_size_limits(svg):

@@ -22,6 +22,8 @@ WIDTH: Final = 760
 MARGIN: Final = 18
 LINE_HEIGHT: Final = 19
 HEADING_HEIGHT: Final = 28
+OPENING_S: Final = 4
+"""The animation opens with its last seconds, so that a reader does not first see an empty box."""
 _MOVES: Final = re.compile(r"(\r\n|\r\x1b\[J|\x1b\[\d+A\r)")
 _STYLE: Final = """\
 text {{ font: 15px ui-monospace, Menlo, Consolas, "DejaVu Sans Mono", monospace; fill: #e6edf3; }}
@@ -29,7 +31,7 @@ text {{ white-space: pre; }}
 .heading {{ font: bold 14px sans-serif; }}
 .past {{ visibility: hidden; }}
 @media screen and (prefers-reduced-motion: no-preference) {{
-.line {{ animation: {duration_s:.2f}s step-end infinite; }}
+.line {{ animation: {duration_s:.2f}s step-end -{skipped_s:.2f}s infinite; }}
 #still:target .line {{ animation: none; }}
 {animations}
 }}"""
@@ -129,7 +131,9 @@ def draw_animation(title: str, transcripts: Sequence[Transcript], duration_s: fl
             elements.append(f'<text id="{name}" class="{classes}" {place}>{spans}</text>{note}')
             animations.append(_animate(name, line, duration_s))
         top += (lines[-1].row + 1) * LINE_HEIGHT + 14
-    style = _STYLE.format(duration_s=duration_s, animations="\n".join(animations))
+    style = _STYLE.format(
+        duration_s=duration_s, skipped_s=duration_s - OPENING_S, animations="\n".join(animations)
+    )
     size = f'viewBox="0 0 {WIDTH} {top}" width="{WIDTH}"'
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" id="still" {size} xml:space="preserve">',

@@ -116,13 +116,16 @@ def test_tutorial_output_matches_what_an_unprivileged_user_sees(user, rights):
     (directory,) = re.findall(r"STRONGROOM_DEV=(\S+)", greeting)
     second = Terminal(user, *rights, "bash", env=environment)
     second.read_until(SECOND)
+    for export in re.findall(r"export .*", greeting):
+        second.type(f"{export}\n")
+        second.read_until(f"{export}\n")
+        second.read_until(SECOND)
 
     for step in steps:
         terminal = first if step.prompt == FIRST else second
         if step.command:
-            command = re.sub(r"/\S+/strongroom-dev-\w+", directory, step.command)
-            terminal.type(f"{command}\n")
-            terminal.read_until(f"{command}\n")
+            terminal.type(f"{step.command}\n")
+            terminal.read_until(f"{step.command}\n")
         if not step.command:
             first.read_until(step.output.removesuffix("^C\n"))
             first.type("\x03")
