@@ -15,11 +15,15 @@ from tools.docs_commands import (
     EXIT_CODES,
     actions_of,
     agent_parsers,
+    describe,
     leaves,
+    meaning_of,
     named,
     positional,
+    sentence,
     usage,
 )
+from tools.docs_examples import load_examples
 
 DIRECTORY = "packaging/man"
 SUMMARY = "delivers each secret only to the nodes and services that need it"
@@ -42,7 +46,7 @@ def overview() -> str:
     lines = [*_head("strongroom", SUMMARY), ".SH SYNOPSIS", ".B strongroom", "COMMAND [ARGUMENTS]"]
     lines += [".SH DESCRIPTION", _text("Each command has a manual page of its own.")]
     for name, summary in COMMANDS.items():
-        lines += [".TP", f".BR strongroom\\-{_text(name)} (1)", _text(_sentence(summary))]
+        lines += [".TP", f".BR strongroom\\-{_text(name)} (1)", _text(sentence(summary))]
     lines += [
         ".SH FILES",
         ".TP",
@@ -93,25 +97,28 @@ def _commands(found: list[tuple[argparse.ArgumentParser, str]]) -> Iterator[str]
     yield ".SH DESCRIPTION"
     for parser, help_text in found:
         yield f'.SS "{_text(parser.prog)}"'
-        yield _text(_sentence(help_text))
-        for more in (parser.description, parser.epilog):
-            if more and more.rstrip(".").lower() != help_text.lower():
-                yield ".PP"
-                yield from (_text(line) for line in more.strip().splitlines() if line.strip())
+        for paragraph in describe(parser, help_text):
+            yield from (".PP", _text(paragraph))
         for action in actions_of(parser):
             yield ".TP"
             yield f".B {_text(named(action) or positional(action))}"
-            yield _text((action.help or "") % {"default": action.default, "prog": ""}) or "\\&"
+            yield _text(meaning_of(action)) or "\\&"
+        for purpose, script in load_examples().get(parser.prog, ()):
+            yield from (".PP", _text(f"Example. {purpose}:"), ".RS 2", ".EX")
+            yield from map(_code, script.splitlines())
+            yield from (".EE", ".RE")
+
+
+def _code(line: str) -> str:
+    """Escape a shell line, keeping its indentation and its ASCII quotes and tildes."""
+    indentation = line.removesuffix(line.lstrip())
+    return indentation + _text(line).replace("'", "\\(aq").replace("~", "\\(ti")
 
 
 def _codes(codes: dict[int, str]) -> Iterator[str]:
     yield ".SH EXIT STATUS"
     for code, meaning in codes.items():
         yield from (".TP", f".B {int(code)}", _text(meaning.replace("`", "")))
-
-
-def _sentence(text: str) -> str:
-    return f"{text[:1].upper()}{text[1:]}."
 
 
 def _text(text: str) -> str:

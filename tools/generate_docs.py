@@ -13,9 +13,8 @@ from pathlib import Path
 
 from tests.harness.security.controls import find_controls
 from tests.harness.security.threat_rows import find_threat_marks
-from tools import docs_completion, docs_man, docs_workbook
+from tools import docs_completion, docs_man, docs_reference, docs_workbook
 from tools.docs_api import api_page, openapi_file
-from tools.docs_commands import commands_page
 from tools.docs_settings import settings_page
 
 _THREAT = re.compile(r"(\| (T-\d+) \|.*\|)[^|]*\|")
@@ -58,7 +57,7 @@ def _tests_of_threats() -> dict[str, set[str]]:
 
 PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/api.md": api_page,
-    "docs/reference/cli.md": commands_page,
+    **docs_reference.pages(),
     "docs/reference/config.md": settings_page,
     "docs/reference/openapi.json": openapi_file,
     "docs/design/threats.md": threat_model_page,
@@ -79,10 +78,25 @@ def main() -> int:
     parser.add_argument(
         "--check", action="store_true", help="write nothing; exit 1 if a page differs"
     )
-    check = parser.parse_args().check
+    return update_pages(ROOT, PAGES, check=parser.parse_args().check)
+
+
+def update_pages(root: Path, pages: dict[str, Callable[[], str]], *, check: bool) -> int:
+    """Write `pages` below `root`, delete those of removed commands, and return the exit code."""
     stale = False
-    for name, render in PAGES.items():
-        page = ROOT / name
+    for page in (
+        *root.glob(f"{docs_reference.DIRECTORY}/*.md"),
+        *root.glob(f"{docs_man.DIRECTORY}/*.1"),
+    ):
+        if (name := str(page.relative_to(root))) in pages:
+            continue
+        if check:
+            print(f"{name} describes no command; run `make docs`", file=sys.stderr)
+            stale = True
+        else:
+            page.unlink()
+    for name, render in pages.items():
+        page = root / name
         text = render()
         if page.is_file() and page.read_text() == text:
             continue

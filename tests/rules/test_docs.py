@@ -147,7 +147,9 @@ def load_manual(root: Path) -> dict[str, str]:
 
 def test_documentation_index_links_to_every_page_of_the_user_manual(root: Path) -> None:
     texts = load_manual(root)
-    assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
+    links = _LINK.findall(texts["reference/cli.md"])  # the commands have their own index
+    command_pages = {f"reference/{link.partition('#')[0]}" for link in links}
+    assert set(texts) - command_pages - {"README.md", *_LINK.findall(texts["README.md"])} == set()
 
 
 def test_each_user_guide_page_links_to_the_next_page(root: Path) -> None:
