@@ -109,7 +109,8 @@ def _add_operator_eve(site: MachineNetwork) -> None:
 
 STORIES: Final = {
     "nodes#compromised": Story(_create_exposed_services),
-    "certificates#certificates-in-files": Story(_create_service_with_certificate),
+    "certificates#certificates-in-files": Story(),
+    "certificates#names-of-removed-services": Story(_create_service_with_certificate),
     "nodes#leases": Story(lambda site: create_secrets(site, "card-key", "db")),
     "install#back-up": Story(),
     "install#doctor": Story(),
