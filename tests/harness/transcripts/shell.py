@@ -76,7 +76,7 @@ class Shell:
                 path = self._user.home / self._expand(file)
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.touch(0o600)
-                path.write_bytes(done.stdout.encode())
+                path.write_bytes(done.stdout.encode(errors="surrogateescape"))
                 return CommandResult(done.code, "", done.stderr)
             case [*command, "2>&1"]:
                 done = self._run_pipeline(command, stdin)
@@ -85,7 +85,7 @@ class Shell:
         if program == "strongroom":
             now_s = self._cluster.members.loop.time()
             time.sleep(math.floor(now_s + 1.001) - now_s)
-            return self._user.run(*arguments, stdin=stdin.encode())
+            return self._user.run(*arguments, stdin=stdin.encode(errors="surrogateescape"))
         self._stdin = stdin
         if not hasattr(self, f"do_{program}"):
             known = ", ".join(name[3:] for name in dir(self) if name.startswith("do_"))
@@ -213,7 +213,8 @@ class Shell:
 
     def do_printf(self, text: str) -> str:
         """`printf TEXT` prints ASCII text, in which backslash escapes are interpreted."""
-        return text.encode("ascii").decode("unicode_escape")
+        data = text.encode("ascii").decode("unicode_escape").encode("latin-1")
+        return data.decode(errors="surrogateescape")
 
     def do_cat(self, file: str) -> str:
         """`cat FILE` prints a text file."""
