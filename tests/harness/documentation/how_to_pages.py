@@ -92,6 +92,7 @@ ELSEWHERE: Final = {
     ("backup#rotate-passwords", ""): "tests/systems/year/test_year.py",
     ("backup#restore", "sudo"): "tests/systems/year/test_year.py",
     ("backup#restore", ""): "tests/processes/e2e/test_restore_running_nodes.py",
+    ("backup#restore-without-systemd", ""): "tests/processes/e2e/test_restore_running_nodes.py",
     ("backup#create-a-backup", "strongroom"): "tests/processes/e2e/test_command_line.py",
     ("disasters#back-up-without-a-majority", ""): "tests/processes/e2e/test_command_line.py",
     ("imports#get-your-values-out", ""): "tests/processes/e2e/test_command_line.py",
@@ -101,6 +102,7 @@ ELSEWHERE: Final = {
     ("teams#remove-somebody-who-left", ""): "tests/processes/e2e/test_somebody_leaves.py",
     ("managers#split-an-unlock-key", ""): "tests/systems/other_software/test_split_unlock_key.py",
     ("managers#unlock-keys", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
+    ("managers#the-unlock-key-is-lost", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
     ("sign-on#connect-a-provider", "strongroom"): "tests/processes/e2e/test_sign_on.py",
     ("sign-on#active-directory", ""): "tests/servers/features/sign_on/ldap/test_presets.py",
     ("sign-on#connect-ldap-or-active-directory", "strongroom"): "tests/processes/e2e/test_ldap.py",
@@ -113,8 +115,9 @@ ELSEWHERE: Final = {
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/processes/release",
     ("upgrade#replace-a-key-that-was-on-the-disk", ""): "tests/systems/machine",
     ("upgrade#go-back", ""): "tests/systems/year/test_going_back.py",
+    ("upgrade#prepare-agents-for-060-or-earlier", ""): "tests/systems/year/test_going_back.py",
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
-    ("upgrade#upgrade-the-lab-in-containers", ""): "tests/systems/containers/test_upgrade.py",
+    ("upgrade#a-lab-of-030-or-earlier", ""): "tests/systems/containers/test_upgrade.py",
 }
 """Maps (page or section, command prefix) to a test, for commands that need a special setup."""
 

@@ -32,6 +32,8 @@ class Story:
     """The name of the file that each command gets as standard input."""
     on_m3: tuple[str, ...] = ()
     """The prefixes of the commands that run on the third manager's machine."""
+    continues_in: tuple[str, ...] = ()
+    """Further sections, whose commands run afterwards and need the same setup."""
 
 
 def _create_exposed_services(site: MachineNetwork) -> None:
@@ -121,10 +123,11 @@ STORIES: Final = {
     "nodes#lost-or-stolen": Story(
         _add_operator_eve,
         node="n3",
+        continues_in=("nodes#when-no-operator-gets-through", "nodes#join-it-again"),
         before={3: lambda site: site["n3"].end("strongroom-agent run")},
     ),
     "audit#read-the-audit": Story(
-        _create_audit_entry, instead={"3kqd...": _fetch_failed_request_id}
+        _create_audit_entry, instead={"REQUEST-ID": _fetch_failed_request_id}
     ),
     "managers#replace-a-manager": Story(
         _destroy_third_manager, on_m3=("strongroom manager run", "strongroom join")
@@ -133,6 +136,7 @@ STORIES: Final = {
         _create_checked_service,
         instead={"10s": lambda _: "1s", "30s": lambda _: "1s", "1m": lambda _: "1s"},
         before={2: _write_bad_value},
+        continues_in=("grow#shared-secrets",),
         codes={"strongroom secret rotate db new.txt": frozenset({0, 6})},
     ),
     "rotate#notify-applications": Story(_create_service_with_secret),

@@ -75,7 +75,10 @@ def test_commands_in_the_how_to_guides_succeed_unless_they_are_meant_to_fail(
     story.prepare(site)
     line = ""
     typed = [
-        command for command in read_page_commands(page) if not find_covering_test(page, command)
+        command
+        for place in (page, *story.continues_in)
+        for command in read_page_commands(place)
+        if not find_covering_test(place, command)
     ]
     for number, command in enumerate(typed):
         if number in story.before:
@@ -110,9 +113,10 @@ def test_documented_commands_for_a_single_manager_succeed(page: str, tmp_path: P
 
 
 def test_every_documented_command_is_run_by_a_test() -> None:
+    continued = [place for story in STORIES.values() for place in story.continues_in]
     covered = Counter(
         (place.partition("#")[0], command)
-        for place in (*STORIES, *SINGLE_MANAGER_SECTIONS, FIRST, *GROWTH)
+        for place in (*STORIES, *continued, *SINGLE_MANAGER_SECTIONS, FIRST, *GROWTH)
         for command in read_page_commands(place)
     )
     everything = Counter(

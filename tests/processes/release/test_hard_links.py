@@ -45,7 +45,8 @@ def convert_files(node):
     That command affects every Strongroom mount that it sees, so it runs in a mount namespace
     without the mounts of other nodes.
     """
-    (command,) = [line for line in read_page_commands("upgrade#go-back") if "/proc/mounts" in line]
+    commands = read_page_commands("upgrade#prepare-agents-for-060-or-earlier")
+    (command,) = [line for line in commands if "/proc/mounts" in line]
     others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
     script = f"{others} | xargs -r umount -l; {command}"
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)

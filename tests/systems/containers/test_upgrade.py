@@ -147,7 +147,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
 
     if release in WITH_EARLIER_VOLUMES:
-        commands = read_page_commands("upgrade#upgrade-the-lab-in-containers")
+        commands = read_page_commands("upgrade#a-lab-of-030-or-earlier")
         run_successfully("\n".join(commands), as_root=True, directory=LAB)
     for manager in MANAGERS:
         assert replace_manager(manager, key).startswith("3.5.")

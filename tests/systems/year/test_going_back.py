@@ -19,7 +19,10 @@ def an_unfinished_upgrade(owner):
 
 def the_way_back(owner):
     owner.install_package(owner.desk, packages.RELEASES[EARLIER])
-    for command in read_page_commands("upgrade#go-back"):
+    for command in (
+        *read_page_commands("upgrade#prepare-agents-for-060-or-earlier"),
+        *read_page_commands("upgrade#go-back"),
+    ):
         owner.type(owner.desk, command)
     assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
 
