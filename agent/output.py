@@ -33,13 +33,14 @@ def explain(error: Exception) -> int:
 def note(message: str) -> None:
     """Print `message` to standard error, with terminal control characters escaped.
 
-    Nothing happens if standard error is closed.
+    On a terminal, it is wrapped. Nothing happens if standard error is closed.
     """
-    from strongroom.cluster.protocol.printable import printable  # on use only: `get` starts fast
+    # On use only: `get` starts fast.
+    from strongroom.cluster.protocol.printable import fit_error, printable
 
     try:
         if sys.stderr is not None:
-            sys.stderr.write(f"strongroom-agent: {printable(message)}\n")
+            sys.stderr.write(fit_error(f"strongroom-agent: {printable(message)}", sys.stderr))
     except OSError:
         # Otherwise Python would write it again at exit, fail, and replace the exit code.
         sys.stderr = None

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from strongroom.cluster.host import entry_point
+from strongroom.cluster.protocol.printable import fit_error
 from strongroom.lab import bundle, conductor
 from strongroom.lab.machine.installation import adapt_commands, find_checkout
 from strongroom.lab.machine.layout import Layout, default_runtime, default_state
@@ -38,7 +39,7 @@ def run(arguments: argparse.Namespace) -> int:
         if isinstance(error, OSError) and error.filename == entry_point.STANDARD_OUTPUT:
             raise
         advice = _advise_on_checkout(error, checkout)
-        sys.stderr.write(f"lab: {adapt_commands(str(error))}{advice}\n")
+        sys.stderr.write(fit_error(f"lab: {adapt_commands(str(error))}{advice}", sys.stderr))
         return UNUSABLE
 
 

@@ -2,12 +2,14 @@
 
 import os
 import signal
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from strongroom.agent.workload.call import MOUNT_POINTS
+from strongroom.cluster.protocol.printable import fit_error
 
 SECRETS_DIRECTORY, RUNTIME_DIRECTORY, PRIVATE_DIRECTORY = MOUNT_POINTS
 FAILED_BEFORE_EXEC = OUTPUT_LOST = 125
@@ -131,4 +133,4 @@ def complain(message: str) -> None:
     Write errors are ignored.
     """
     with suppress(OSError):
-        os.write(2, os.fsencode(f"strongroom-agent exec: {message}\n"))
+        os.write(2, os.fsencode(fit_error(f"strongroom-agent exec: {message}", sys.stderr)))

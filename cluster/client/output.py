@@ -13,11 +13,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
-from typing import Final, TextIO
+from typing import Final
 
-from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.printable import fit_error, printable, terminal_width
 
-_DEFAULT_WIDTH: Final = 80
 SILENT_S: Final = 2.0
 """How long a command may wait on a terminal without saying what it waits for."""
 _SHOWS_PROGRESS: Final = ContextVar("shows_progress", default=False)
@@ -64,10 +63,17 @@ def open_streams(*, needs_output: bool) -> None:
 
 
 def complain(message: str, code: ExitCode = ExitCode.FAILED) -> ExitCode:
-    """Print an error line and return its exit code."""
-    clear_progress()
-    sys.stderr.write(f"strongroom: error: {printable(message)}\n")
+    """Print an error and return its exit code."""
+    print_problem(f"error: {message}")
     return code
+
+
+def print_problem(message: str) -> None:
+    """Print an error, or one of its reasons: wrapped on a terminal, and otherwise as one line."""
+    clear_progress()
+    line = f"strongroom: {printable(message)}"
+    is_beside_json = PRINTS_JSON.get() and sys.stdout is not None and sys.stdout.isatty()
+    sys.stderr.write(f"{line}\n" if is_beside_json else fit_error(line, sys.stderr))
 
 
 def warn(message: str) -> None:
@@ -149,16 +155,6 @@ def clear_progress() -> None:
     if _can_draw():
         sys.stderr.write("\r\x1b[J")
         sys.stderr.flush()
-
-
-def terminal_width(stream: TextIO) -> int:
-    """Return a terminal's width from $COLUMNS or from the terminal itself, or else 80."""
-    if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
-        return int(given)
-    try:
-        return os.get_terminal_size(stream.fileno()).columns or _DEFAULT_WIDTH
-    except OSError:
-        return _DEFAULT_WIDTH
 
 
 def _can_draw() -> bool:

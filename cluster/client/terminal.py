@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from strongroom.cluster.client.output import clear_progress, terminal_width
+from strongroom.cluster.client.output import clear_progress
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.printable import printable, terminal_width
 
 _WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
 """Matches a word for wrapping. A command in backticks is one word, so that it stays whole."""

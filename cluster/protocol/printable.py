@@ -1,4 +1,39 @@
-"""Makes untrusted text safe to print on a terminal."""
+"""Prepares text for a terminal: escapes control codes, and lays out error messages.
+
+An error is written as one line, with its commands in backticks. A pipe gets that line, because
+scripts parse it. A terminal would cut it in the middle of a word or command, so `fit_error` wraps
+it there.
+
+`strongroom-agent exec` loads this module at its start, and cannot load another to print an error:
+by then it may run as a user who cannot read the package, or an upgrade may have replaced the files.
+"""
+
+import os
+
+TYPE_CHECKING = False  # importing `typing` would slow down `strongroom-agent get`
+if TYPE_CHECKING:
+    from typing import TextIO
+
+_DEFAULT_WIDTH = 80
+_INDENT = 2
+_COMMAND_INDENT = 4
+_FIRST_WIDE_CHARACTER = "\u1100"
+
+_COMMAND = r"""(?x)
+    # After these words, a message only mentions a command: "if `strongroom dev` runs".
+    (?<!\b(?:if|of|by))(?<!\bthe)(?<!\bthat)(?<!\b(?:after|until|which|while))(?<!\banother)
+    \ (?P<bracket>\()?(?P<quote>`|"(?=strongroom\ ))
+    # Backticks also mark flags and settings. A command follows "run", or names a known program.
+    (?: (?<=\brun\ `)(?!-)
+      | (?=(?:[^\s`]*/)?(?:strongroom[\w-]*|sudo|docker[\w-]*|systemctl|journalctl|small-cluster
+           |cosign|kubectl|mount|ssh-keygen)\ )
+      | (?=\w[^`]*\ \|\ strongroom\ ) )
+    # A quoted argument may contain a backtick.
+    (?P<command>(?:'[^']*'|[^`'])+?)(?P=quote)
+    (?(bracket)\)?)(?P<punctuation>[),;:.?]*)(?=\ |$)
+"""
+_WORD = r"\(request \S+|(?:--[\w-]+|<) (?:[A-Z]{2}|\S+=)\S*|\(?`[^`]*`\S*|\S+"
+"""Matches what stays on one line: a request's id, a flag with its value, quoted code, or a word."""
 
 
 def printable(text: str) -> str:
@@ -8,3 +43,59 @@ def printable(text: str) -> str:
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
     )
+
+
+def terminal_width(stream: "TextIO") -> int:
+    """Return a terminal's width from $COLUMNS or from the terminal itself, or else 80."""
+    if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
+        return int(given)
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or _DEFAULT_WIDTH
+    except OSError:
+        return _DEFAULT_WIDTH
+
+
+def fit_error(message: str, stream: "TextIO | None") -> str:
+    """Return `message` with a final newline, wrapped if `stream` is a terminal.
+
+    Each command to type gets its own line, however long it is. That line has no backticks or
+    punctuation, so that it can be copied whole.
+    """
+    if stream is None or not stream.isatty():
+        return f"{message}\n"
+    width = terminal_width(stream)
+    return "".join(
+        f"{row}\n" for line in message.split("\n") for row in _lay_out(printable(line), width)
+    )
+
+
+def _lay_out(line: str, width: int) -> list[str]:
+    import re  # noqa: PLC0415  # only `get` has not loaded it yet
+
+    rows: list[str] = []
+    start = 0
+    for found in re.finditer(_COMMAND, line):
+        before, command = line[start : found.start()], found["command"]
+        if ")" in found["punctuation"]:  # the closing bracket is dropped, so the opening one is too
+            before = "; ".join(before.rsplit(" (", 1))
+        _add_words(rows, re.findall(_WORD, before), width)
+        spare = width - _count_columns(command)
+        rows.append(" " * (spare if 0 <= spare < _COMMAND_INDENT else _COMMAND_INDENT) + command)
+        start = found.end()
+    _add_words(rows, re.findall(_WORD, line[start:]), width)
+    return rows
+
+
+def _add_words(rows: list[str], words: list[str], width: int) -> None:
+    """Append `words` to `rows`, beginning in a new row."""
+    for place, word in enumerate(words):
+        if place and _count_columns(f"{rows[-1]} {word}") <= width:
+            rows[-1] += f" {word}"
+        else:
+            is_indented = rows and _INDENT + _count_columns(word) <= width
+            rows.append(" " * _INDENT + word if is_indented else word)
+
+
+def _count_columns(text: str) -> int:
+    """Return an upper bound of the width of `text`. The exact width would need `unicodedata`."""
+    return len(text) + sum(char >= _FIRST_WIDE_CHARACTER for char in text)

@@ -7,6 +7,7 @@ shell's history.
 import json
 import os
 import pty
+import re
 import select
 import signal
 import subprocess
@@ -173,12 +174,14 @@ def test_command_suggested_after_a_multiline_paste_reads_all_lines_from_a_file(
     (tmp_path / "FILE").write_text("canary\ncanary\n")
     paste = f"{START}canary\rcanary\r{END}"
     assert shell.run(CREATE, "Value: ", paste) == 1
-    assert shell.run(shell.screen.split("`")[1]) == 0
+    (advised,) = re.findall(r"(?m)^ +(strongroom .*)\r$", shell.screen)
+    assert shell.run(advised) == 0
     assert manager.get_only_request().body == b"canary\ncanary\n"
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     unlock = "strongroom unlock --admin-socket admin.sock"
     assert shell.run(unlock, "Unlock key: ", paste) == 1
-    assert shell.run(unlock + shell.screen.rpartition("command with")[2].splitlines()[0]) == 0
+    flags = re.findall(r"command\s+with\s+(.*)\r", shell.screen)[-1]
+    assert shell.run(f"{unlock} {flags}") == 0
     assert admin.get_only_request().json == {"unlock_key": "canarycanary"}
     assert not shell.has_leaked()
 

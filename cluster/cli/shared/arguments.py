@@ -127,6 +127,8 @@ class Parser(argparse.ArgumentParser):
         """Print `message` with a pointer to `--help`, and exit with the status for wrong usage."""
         if message.endswith("expected one argument"):
             message += " (write --FLAG=VALUE for a value that starts with -)"
+        if self.verbs and message.endswith("required: COMMAND"):
+            message += f"; choose from {', '.join(self.verbs)}"
         message = re.sub(r"ignored explicit argument .*", "takes no value", message)
         # Only for an argparse that no longer calls `_check_value`.
         message = re.sub(r"(?s)invalid choice: .*", "invalid choice", message)

@@ -1,0 +1,68 @@
+"""Tests the layout of errors: one line in a pipe, and wrapped on a terminal."""
+
+import io
+
+import pytest
+
+from strongroom.cluster.protocol.printable import fit_error
+from tests.harness.fakes.screen import capture_screen
+
+
+def show(message, width=40):
+    with capture_screen(width) as screen:
+        return fit_error(message, screen).splitlines()
+
+
+def test_error_in_a_pipe_is_one_unchanged_line():
+    message = "it failed;  run `strongroom status`; " * 9
+    assert fit_error(message, io.StringIO()) == f"{message}\n"
+
+
+def test_error_on_a_terminal_wraps_between_words():
+    assert show("no secret db-password is here", 16) == ["no secret", "  db-password is", "  here"]
+
+
+def test_flag_stays_with_its_value():
+    assert show("so add --label team=red", 20) == ["so add", "  --label team=red"]
+
+
+def test_wide_characters_count_as_two_columns():
+    assert show("no 秘密秘密 here", 12) == ["no 秘密秘密", "  here"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "strongroom service update a-long-name --secret-rm another-long-name",
+        "/opt/bin/strongroom-agent doctor",
+        "sudo shred 'a` b  c'",
+        "sops -d FILE | strongroom secret import -",
+    ],
+)
+def test_command_stands_unbroken_and_without_punctuation_on_its_own_line(command):
+    lines = show(f"fix it with `{command}`, then retry")
+    assert lines == ["fix it with", f"    {command}", "  then retry"]
+
+
+def test_any_program_after_the_word_run_is_a_command():
+    assert show("run `chmod 600 key`") == ["run", "    chmod 600 key"]
+
+
+def test_command_is_indented_less_if_it_then_fits():
+    assert show("see `strongroom status`", 18) == ["see", " strongroom status"]
+
+
+def test_command_in_brackets_leaves_no_single_bracket():
+    assert show("no (see `strongroom status`)") == ["no; see", "    strongroom status"]
+
+
+@pytest.mark.parametrize(
+    "message",
+    ["if `strongroom dev` runs", "add `--mode 0400`", "no file '`sudo reboot`'", "got `rm -r x`"],
+)
+def test_quoted_text_that_is_no_advice_stays_in_its_sentence(message):
+    assert show(message) == [message]
+
+
+def test_backtick_in_a_name_does_not_hide_the_command():
+    assert show("no `a; see `strongroom status`") == ["no `a; see", "    strongroom status"]
