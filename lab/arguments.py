@@ -62,7 +62,9 @@ def add_arguments(parser: Parser) -> None:
 
     verbs = Verbs(parser, required=False)
     shell = verbs.add_parser("shell", help="open a shell as a service of the running lab")
-    shell.add_argument("service", metavar="SERVICE", help="red, blue or twitter")
+    shell.add_argument(
+        "service", metavar="SERVICE", help="the service to act as: red, blue or twitter"
+    )
     _add_place_flags(shell)
     task = verbs.add_parser("task", help="set up an exercise for you, and check your solution")
     _add_task_flags(task)
@@ -154,7 +156,9 @@ def _add_class_verbs(parser: Parser) -> None:
     verbs = Verbs(parser, "class_verb")
     join = verbs.add_parser("join", help="as a student: join the class at the trainer's board")
     join.add_argument("address", metavar="ADDRESS", help="the board's address, as HOST:PORT")
-    join.add_argument("code", metavar="CODE", help="the code of the class")
+    join.add_argument(
+        "code", metavar="CODE", help="the code of the class, which the trainer's board prints"
+    )
     join.add_argument("name", nargs="+", metavar="NAME", help="your name on the board")
     join.add_argument(
         "--student",
@@ -191,12 +195,14 @@ def _add_class_verbs(parser: Parser) -> None:
         "--advertise",
         default="",
         metavar="HOST",
-        help="this machine's name or address on the room's network, for the students' command",
+        help="this machine's name or address on the room's network, for the students' command "
+        "(default: the --listen address)",
     )
     page.add_argument(
         "--solutions",
         action=BooleanOptionalAction,
-        help="whether students who joined may read solutions (default: as before, at first yes)",
+        help="whether students who joined may read solutions (default: the last choice, or yes "
+        "for a new class)",
     )
     ctfd = verbs.add_parser("ctfd", help="write the exercises as CSV for CTFd 3.7.1 or later")
     ctfd.add_argument(

@@ -213,7 +213,8 @@ def _list_arguments(actions: Iterable[argparse.Action]) -> str:
         text = markdown(meaning_of(action))
         if action.option_strings:
             collects = isinstance(action, argparse._AppendAction) or action.default == []  # noqa: SLF001  # argparse has no public name for it
-            if collects and "repeat" not in text:
+            # `compose up` collects every flag, also those of which it uses only the last value.
+            if collects and "repeat" not in text and action.metavar != "VALUE":
                 text += "; repeatable"
             if action.required:
                 text += "; required"

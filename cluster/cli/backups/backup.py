@@ -129,7 +129,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--context",
         metavar="NAME",
         help="name of the context (saved address and credentials) to create (default: "
-        "default, or restored if that exists)",
+        "`default`, or `restored` if that name is taken)",
     )
     arguments.add_admin_socket(restore)
     restore.set_defaults(run=_restore)

@@ -27,15 +27,15 @@ def add_rights_verbs(verbs: Verbs) -> None:
     verbs = Verbs(rights, "rights_verb")
     ls = verbs.add_parser(
         "ls",
-        help="list the rights that wait, with the commands that admit them",
+        help="list the rights that await admission, with the commands that admit them",
         description="Operators, sign-on, team memberships, recovery keys, unlock keys, signing "
         "keys and image signatures may have been removed after the backup. They give "
         "no access until you admit them.",
     )
-    admit = verbs.add_parser("admit", help="put rights that wait in force again")
+    admit = verbs.add_parser("admit", help="make restored rights valid again")
     discard = verbs.add_parser(
         "discard",
-        help="remove rights that wait, for good",
+        help="permanently remove rights that await admission",
         description="Discarding an operator also discards their memberships and signing keys. "
         "Discarded signatures are withdrawn, so containers that rely on them lose "
         "their files.",

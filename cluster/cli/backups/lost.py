@@ -71,11 +71,13 @@ def add_arguments(parser: Parser) -> None:
         help="let the nodes drop the lost versions of this secret or config, and take what the "
         "store assigns; this may destroy the last copy (repeatable)",
     )
-    action.add_argument("--discard-all", action="store_true", help="discard all that is listed")
+    action.add_argument(
+        "--discard-all", action="store_true", help="like --discard, for everything that is listed"
+    )
     action.add_argument(
         "--new",
         action="store_true",
-        help="list only what the nodes that wait would newly get at their admission",
+        help="list only what each node would newly get when you admit it",
     )
     action.add_argument(
         "--credentials",
@@ -85,7 +87,7 @@ def add_arguments(parser: Parser) -> None:
     action.add_argument(
         "--revoke",
         metavar="ROLE",
-        help="revoke one of those roles; refused until every task has a newer version",
+        help="revoke a role that --credentials lists; refused until every task has a newer version",
     )
     action.add_argument(
         "--resume",
@@ -93,7 +95,12 @@ def add_arguments(parser: Parser) -> None:
         help="end the pause of schedules and hooks without waiting for the nodes of the backup; "
         "never in a drill, as hooks would change the running cluster's passwords",
     )
-    parser.add_argument("--node", metavar="NAME", default="", help="discard only on this node")
+    parser.add_argument(
+        "--node",
+        metavar="NAME",
+        default="",
+        help="with --discard or --discard-all: discard only on this node (default: all nodes)",
+    )
     set_api_handler(parser, _run, admin_socket=True)
 
 

@@ -17,34 +17,38 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 _ACTIONS: Final = ("pause", "continue", "rollback")
 _POLICY: Final = {
-    "parallelism": (count, "N", "number of tasks that get the change at once; 0: all"),
-    "delay": (duration, "TIME", "pause between two groups of tasks"),
-    "canary": (count, "N", "number of tasks that get the change before all others"),
-    "monitor": (duration, "TIME", "how long a task must stay healthy after the change"),
+    "parallelism": (count, "N", "number of tasks that get the change at once; 0 means all", "0"),
+    "delay": (duration, "TIME", "pause between two groups of tasks", "0s"),
+    "canary": (count, "N", "number of tasks that get the change before all others", "0"),
+    "monitor": (duration, "TIME", "how long a task must stay healthy after the change", "0s"),
     "patience": (
         duration,
         "TIME",
-        "timeout for a task to apply the change; with an update policy, it has failed then",
+        "how long a task may take to apply the change; under an update policy, a slower task fails",
+        "60s",
     ),
 }
 
 
-def add_policy_flags(parser: Parser, prefix: str = "", suffix: str = "") -> None:
+def add_policy_flags(parser: Parser, prefix: str = "") -> None:
     """Add the flags that control how a change is rolled out, such as `--canary`.
 
-    `prefix` goes before each flag's name: "update-" gives `--update-canary`. `suffix` is appended
-    to each help text.
+    `prefix` goes before each flag's name: "update-" gives `--update-canary`. Flags with a prefix
+    set a service's policy, and those without one override it for one rotation.
     """
-    for name, (read, metavar, help_text) in _POLICY.items():
+    suffix = (
+        " (default for a new service: {})" if prefix else " (default: the services' update policy)"
+    )
+    for name, (read, metavar, help_text, default) in _POLICY.items():
         parser.add_argument(
-            f"--{prefix}{name}", type=read, metavar=metavar, help=f"{help_text}{suffix}"
+            f"--{prefix}{name}", type=read, metavar=metavar, help=help_text + suffix.format(default)
         )
     action = "failure-action" if prefix else "on-failure"
     parser.add_argument(
         f"--{prefix}{action}",
         dest=f"{prefix.replace('-', '_')}on_failure",
         choices=_ACTIONS,
-        help=f"what to do if a task fails: pause, continue or rollback{suffix}",
+        help=f"what to do if a task fails: pause, continue or rollback{suffix.format('pause')}",
     )
 
 
@@ -73,23 +77,30 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
     if change:
         kind.add_argument("--health-none", action="store_true", help="remove the health check")
     parser.add_argument(
-        "--health-interval", type=duration, metavar="TIME", help="time between two health checks"
+        "--health-interval",
+        type=duration,
+        metavar="TIME",
+        help="time between two health checks (default for a new check: 1s)",
     )
     parser.add_argument(
-        "--health-timeout", type=duration, metavar="TIME", help="timeout for one health check"
+        "--health-timeout",
+        type=duration,
+        metavar="TIME",
+        help="timeout for one health check (default for a new check: 5s)",
     )
     parser.add_argument(
         "--health-retries",
         type=positive,
         metavar="N",
-        help="number of consecutive failed checks after which a task is unhealthy",
+        help="number of consecutive failed checks after which a task is unhealthy (default for "
+        "a new check: 3)",
     )
     parser.add_argument(
         "--health-replace",
         type=duration,
         metavar="TIME",
-        help="move a task to another node once it has been unhealthy for this long (default: 0, "
-        "never)",
+        help="move a task to another node once it has been unhealthy for this long (default "
+        "for a new check: 0s, which means never)",
     )
 
 

@@ -70,7 +70,7 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--context",
         metavar="NAME",
-        help="name of the context (saved address and credentials) to create",
+        help="name of the context (saved address and credentials) to create (default: `default`)",
     )
     add_admin_socket(parser)
     parser.set_defaults(run=_init)

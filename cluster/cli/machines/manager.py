@@ -77,8 +77,15 @@ _COLUMNS: layouts.Columns[api.Manager] = (
 )
 
 _SETTINGS = (
-    ("name", "NAME", "this manager's name"),
-    ("advertise", "HOST", "the host name or address at which other machines reach this manager"),
+    ("name", "NAME", "this manager's name; required, here or in the --config file"),
+    (
+        "advertise",
+        "HOST",
+        (
+            "the host name or address at which other machines reach this manager; required, "
+            "here or in the --config file"
+        ),
+    ),
     ("data-dir", "DIR", "directory for the seal file and the store (default: /var/lib/strongroom)"),
     ("run-dir", "DIR", "directory for sockets (default: /run/strongroom)"),
     ("api-listen", "HOST:PORT", "address for operators and agents (default: 0.0.0.0:7443)"),
@@ -88,7 +95,11 @@ _SETTINGS = (
         "HOST:PORT",
         "address for etcd traffic between managers (default: 0.0.0.0:7445)",
     ),
-    ("peers", "HOST,HOST", "after most managers have moved: the new hosts of the others"),
+    (
+        "peers",
+        "HOST,HOST",
+        "the other managers' new hosts; needed for one start after most managers changed address",
+    ),
     ("metrics-listen", "HOST:PORT", "loopback address for metrics and health (default: none)"),
     ("etcd", "PATH", "the etcd program (default: the one on PATH)"),
     ("allow-untested-etcd", "VERSION", "allow this untested minor version of etcd, such as 3.8"),
@@ -102,7 +113,7 @@ _SETTINGS = (
     ("hook-timeout-s", "SECONDS", "timeout for one call of a hook (default: 30)"),
     ("audit-keep-days", "DAYS", "how long audit export files are retained (default: forever)"),
     ("backup-every", "TIME", "time between scheduled backups, such as 24h (default: none)"),
-    ("backup-directory", "DIR", "directory for scheduled backups"),
+    ("backup-directory", "DIR", "an existing directory for scheduled backups; see --backup-every"),
     ("backup-keep", "COUNT", "number of scheduled backups to retain (default: 7)"),
     (
         "backup-command",

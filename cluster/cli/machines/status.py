@@ -30,8 +30,8 @@ def add_commands(parser: Parser) -> None:
     )
     parser.add_switch(
         "--check",
-        help="exit with 1 if anything is unhealthy, or if the manager behind --admin-socket does "
-        "not serve, as when it is locked; weak points do not count",
+        help="exit with 1 if anything is unhealthy, or if the manager behind --admin-socket "
+        "does not serve, as when it is locked; security warnings do not count",
     )
     set_api_handler(parser, _status)
 

@@ -27,7 +27,12 @@ def add_leftover_verbs(verbs: Verbs) -> None:
         "signatures, each with the command that removes it. It includes what was made "
         "by operators whom a removed operator added.",
     )
-    leftovers.add_argument("name", metavar="NAME", nargs="?", help="only those of this operator")
+    leftovers.add_argument(
+        "name",
+        metavar="NAME",
+        nargs="?",
+        help="list only what this removed operator made (default: all of them)",
+    )
     set_api_handler(leftovers, _list, admin_socket=True)
 
     accept = verbs.add_parser(

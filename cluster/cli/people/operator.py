@@ -59,7 +59,11 @@ def add_commands(parser: arguments.Parser) -> None:
         help_text="for a deployer: a label that objects must have for the deployer to manage "
         "them; repeatable",
     )
-    add.add_argument("--output", metavar="FILE", help="write the token to a new file (0600)")
+    add.add_argument(
+        "--output",
+        metavar="FILE",
+        help="write the token to a new file (0600) instead of standard output",
+    )
     arguments.set_api_handler(add, _add, admin_socket=True)
 
     ls = verbs.add_parser("ls", help="list operators")
@@ -123,7 +127,8 @@ def add_context_name(parser: arguments.Parser) -> None:
         "--context",
         metavar="NAME",
         default=SUPPRESS,  # keeps a --context from before the command
-        help="name of the context (saved address and credentials) to write",
+        help="name of the context (saved address and credentials) to write (default: the "
+        "context that is being renewed, else `default`)",
     )
 
 

@@ -56,12 +56,23 @@ def add_commands(parser: Parser) -> None:
                 type=_limit,
                 default=UNSET,
                 metavar="N",
-                help=f"maximum number of {words}; `none` for no limit",
+                help=f"maximum number of {words}; `none` for no limit (default for a new project)",
             )
         entry = verb.add_mutually_exclusive_group()
         for flag, is_closed, words in (
-            ("--closed", True, "deployers of other labels may not add the project's label"),
-            ("--open", False, "any deployer may add the project's label (default for a new one)"),
+            (
+                "--closed",
+                True,
+                (
+                    "only admins, and the teams and deployers that control the project's label, "
+                    "may put it on an object"
+                ),
+            ),
+            (
+                "--open",
+                False,
+                "any deployer may add the project's label (default for a new project)",
+            ),
         ):
             entry.add_argument(
                 flag, dest="closed", action="store_const", const=is_closed, help=words

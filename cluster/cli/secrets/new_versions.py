@@ -50,14 +50,15 @@ def add_generation(parser: arguments.Parser, default: str | None = None) -> None
         metavar="KIND",
         help="let the manager generate the value: password, hex, rsa, ed25519, ssh-ed25519, or "
         "text with random parts, such as 'web:{b:32}'"
-        + (f" (default: {default_text})" if default else "")
+        + (f" (default KIND: {default_text})" if default else "")
         + "; no command ever prints the value",
     )
     parser.add_argument(
         "--length",
         type=arguments.positive,
         metavar="N",
-        help="length of the generated value: characters for password and hex, bits for rsa",
+        help="length of the generated value: characters for password (default: 32) and hex "
+        "(default: 64), bits for rsa (default: 3072)",
     )
 
 
@@ -268,14 +269,16 @@ def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> N
             "--keep",
             type=arguments.count,
             metavar="N",
-            help="number of retired versions whose values are retained for a rollback, 0 to 50",
+            help="number of retired versions whose values are retained for a rollback, 0 to 50 "
+            "(default for a new secret: 1)",
         )
     parser.add_argument(
         "--overlap",
         type=arguments.duration,
         metavar="TIME",
-        help="how long the old version stays active after a rotation: 10m, 0s, ...; `rotate "
-        "--overlap 0s` also ends an overlap that is in progress",
+        help="how long the old version stays active after a rotation, such as 10m (default: "
+        "the secret's setting, which starts as 0s); `rotate --overlap 0s` also ends an "
+        "overlap that is in progress",
     )
     parser.add_argument(
         "--expires",

@@ -59,7 +59,7 @@ def add_rotation_verbs(verbs: arguments.Verbs) -> None:
     add_terms(rotate, keep=False)
     add_generation(rotate, SCHEDULE)
     add_give_up(rotate)
-    add_policy_flags(rotate, suffix=" (default: the services' update policy)")
+    add_policy_flags(rotate)
     arguments.add_waiting(rotate)
     arguments.set_api_handler(rotate, _rotate)
 

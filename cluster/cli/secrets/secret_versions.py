@@ -85,7 +85,10 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
         "is retained. No hook is called, so logins with a version that a hook has revoked fail.",
     )
     rollback.add_argument(
-        "--to", type=arguments.positive, metavar="N", help="roll back to this version"
+        "--to",
+        type=arguments.positive,
+        metavar="N",
+        help="roll back to this version (default: the previous primary version)",
     )
     rollback.set_defaults(run=_roll_back)
     arguments.add_waiting(rollback)
@@ -105,8 +108,9 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
     update.add_argument(
         "--owner-decides",
         action=argparse.BooleanOptionalAction,
-        help="services that have the secret by the level `use` alone cannot pause or roll back "
-        "its rotations; after an eviction they never can",
+        help="do not let a failing service of another team, which may only use the secret, "
+        "pause or roll back its rotations (default for a new secret: it can, except after "
+        "a node's eviction)",
     )
     update.add_argument(
         "--abandon-revocation",

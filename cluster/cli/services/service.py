@@ -62,7 +62,10 @@ def add_commands(parser: arguments.Parser) -> None:
     verbs = arguments.Verbs(parser)
 
     create = verbs.add_parser(
-        "create", help="create a service and wait until its files are on the nodes"
+        "create",
+        help="create a service and wait until its files are on the nodes",
+        description="A service names an application and the secrets that it gets. Each node "
+        "that has its files is one task. To start the program, use `strongroom-agent exec`.",
     )
     update = verbs.add_parser(
         "update",
@@ -108,7 +111,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "range",
         nargs="?",
         metavar="FIRST-LAST",
-        help="the new range; existing services keep their ids",
+        help="the new range; existing services keep their ids (default: show the range)",
     )
     arguments.set_api_handler(ids, _ids)
 

@@ -25,8 +25,8 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--constraint",
         action="append",
         metavar="EXPR",
-        help="where tasks may run: node.labels.KEY==VALUE, node.name!=NAME; repeatable, all must "
-        "match",
+        help="place tasks only on nodes that match, such as node.labels.KEY==VALUE or "
+        "node.name!=NAME; repeatable, all must match",
     )
     parser.add_argument(
         "--placement-pref",
@@ -40,7 +40,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--replicas",
         type=arguments.count,
         metavar="N",
-        help="number of tasks, each on its own node",
+        help="number of tasks, each on its own node (default for a new service: 1)",
     )
     how_many.add_argument(
         "--global",
@@ -52,13 +52,13 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--uid",
         type=arguments.user_id,
         metavar="N",
-        help="the service's uid on the nodes (default: an unused uid)",
+        help="the service's uid on the nodes (default for a new service: an unused uid)",
     )
     parser.add_argument(
         "--gid",
         type=arguments.user_id,
         metavar="N",
-        help="the service's gid (default: the same as its uid)",
+        help="the service's gid (default for a new service: the same as its uid)",
     )
     parser.add_argument(
         "--account",
@@ -70,14 +70,14 @@ def add_spec_flags(parser: arguments.Parser) -> None:
     parser.add_argument(
         "--certificate",
         action=BooleanOptionalAction,
-        help="give the service its own certificate: the files tls.crt, tls.key and ca.crt, which "
-        "the agent renews",
+        help="give the service its own certificate: the files tls.crt, tls.key and ca.crt, "
+        "which the agent renews (default for a new service: no)",
     )
     parser.add_argument(
         "--logs",
         action=BooleanOptionalAction,
         help="keep the last output lines of `strongroom-agent exec` in the node's memory, for "
-        "`service logs`",
+        "`service logs` (default for a new service: no)",
     )
     on_change = parser.add_mutually_exclusive_group()
     on_change.add_argument(
@@ -98,7 +98,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--on-change-timeout",
         type=arguments.duration,
         metavar="TIME",
-        help="timeout for the on-change signal or command",
+        help="timeout for the on-change signal or command (default: 10s)",
     )
     update_flags.add_policy_flags(parser, "update-")
 
@@ -357,16 +357,18 @@ def add_reference_flags(parser: arguments.Parser) -> None:
         type=reference,
         action="append",
         metavar="SECRET",
-        help="a secret's name, or source=NAME,target=FILE,uid=N,gid=N,mode=0440,"
-        "version=primary|N,on-lease-loss=keep|wipe,lease=5m,previous; repeatable",
+        help="give the service a secret as a file: its name, or a long form such as "
+        "source=NAME,target=FILE, which also takes uid=N, gid=N, mode=0440, "
+        "version=primary|N, on-lease-loss=keep|wipe, lease=TIME and `previous`; "
+        "repeatable",
     )
     parser.add_argument(
         "--config",
         type=config_reference,
         action="append",
         metavar="CONFIG",
-        help="a config's name, or source=NAME,target=FILE,uid=N,gid=N,mode=0440,"
-        "on-lease-loss=keep|wipe,lease=5m; repeatable",
+        help="give the service a config as a file; written like --secret, but without "
+        "`version` and `previous`; repeatable",
     )
 
 
@@ -377,13 +379,13 @@ def add_reference_changes(parser: arguments.Parser) -> None:
             f"--{kind}-add",
             type=read,
             metavar=kind.upper(),
-            help="add a reference, or replace the reference that has the same target (file name)",
+            help=f"add a {kind}, written as for --{kind}; replaces one with the same file name",
         )
         parser.add_repeatable(
             f"--{kind}-rm",
             metavar="NAME",
-            help=f"remove all references to this {kind}; if there is none, the file with this "
-            "name. /run/secrets/NAME always means the file",
+            help=f"take this {kind} away from the service; if it has no such {kind}, remove the "
+            "file with this name; /run/secrets/NAME always means the file",
         )
 
 

@@ -407,10 +407,10 @@ def add_waiting(parser: Parser) -> None:
         default=DEFAULT_TIMEOUT_S,
         action=_StoreAndMark,
         metavar="TIME",
-        help="how long to wait for the nodes; after the timeout the command exits with 4 and the "
-        "change continues (default: 30s, longer while a program restarts or is "
-        "notified, and no limit for a staged rollout); if only the watch for a crash after a "
-        "restart is unfinished, it warns instead",
+        help="how long to wait for the nodes; after the timeout the command exits with 4 and "
+        "the change continues (default: 30s, longer while a program restarts or is "
+        "notified, and no limit for a staged rollout); if a restarted program is running "
+        "and is only still being watched for a crash, the command warns instead",
     )
     parser.set_defaults(timeout_given=False)
     parser.add_switch("--detach", help="do not wait for the nodes")
@@ -455,8 +455,8 @@ def add_reservation(parser: Parser, subject: str) -> None:
     parser.add_repeatable(
         "--reserve",
         metavar="KEY=VALUE",
-        help=f"reserve {subject} for services with this label, which only operators with `control` "
-        "of it can then give to a service; repeatable: a service needs one of the labels",
+        help=f"reserve {subject} for services with this label; only operators who control the "
+        "label can then put it on a service; repeatable: a service needs one of the labels",
     )
 
 

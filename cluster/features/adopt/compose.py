@@ -75,7 +75,13 @@ def add_commands(parser: Parser) -> None:
         ("up", "create or update the service, and wait until its files are on this node", _UP, _up),
         ("down", "remove the service if `up` created it", _DOWN, _down),
     ):
-        verb = verbs.add_parser(name, help=help_text)
+        verb = verbs.add_parser(
+            name,
+            help=help_text,
+            description="Docker Compose runs this command for a `provider` of type strongroom, "
+            "and passes its options as flags: a list becomes a repeated flag. --service is "
+            "required. See docs/how-to/compose.md.",
+        )
         for option, description in options:
             # Read by `act`: nobody sees an error of argparse.
             verb.add_repeatable(f"--{option}", metavar="VALUE", help=description)

@@ -37,7 +37,7 @@ def add_adopt(verbs: arguments.Verbs) -> None:
         "--project-name",
         default=SUPPRESS,
         metavar="NAME",
-        help="the project name that you pass to docker compose",
+        help="the project name that you pass to docker compose (default: as compose chooses it)",
     )
     verb.add_argument(
         "--node",
@@ -54,8 +54,9 @@ def add_adopt(verbs: arguments.Verbs) -> None:
     )
     verb.add_switch(
         "--restart-on-change",
-        help="restart each container that has a wrapper when its secrets change; also for an "
-        "adopted project; the agent needs --engine-socket",
+        help="restart each container that gets its secrets through a wrapper "
+        "script when they change; also works for a project that is already adopted; the "
+        "agent needs --engine-socket",
     )
     verb.add_repeatable(
         "--hook-network",
