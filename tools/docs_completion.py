@@ -1,7 +1,8 @@
 """Generates completion scripts for bash, zsh and fish from the command-line parsers.
 
 The scripts complete commands, flags, and the allowed values of flags. If nothing matches, they
-complete file names, because values, tokens and keys are read from files.
+complete file names, because values, tokens and keys are read from files. Flags are offered only
+after a dash: otherwise the shell would insert their common prefix, `--`, where a value belongs.
 
 Names of objects, such as secrets, come from `strongroom completion SHELL --names`. That command
 reads the typed words from standard input, and must finish in under a second. Its output is used
@@ -13,54 +14,70 @@ Sources: bash(1) "Programmable Completion", zshcompsys(1), fish's complete(1).
 import argparse
 from collections.abc import Iterator
 
+from strongroom.lab.scenarios import SCENARIOS
+from strongroom.lab.tasks.registry import TASKS
 from tools.docs_commands import actions_of, agent_parsers, operator_parsers
 
 BASH = "packaging/completion/strongroom.bash"
 ZSH = "packaging/completion/_strongroom"
 FISH = "packaging/completion/strongroom.fish"
 
+_LAB_NAMES = {
+    ("strongroom lab", "scenario"): [scenario.name for scenario in SCENARIOS],
+    ("strongroom lab task", "task"): [task.name for task in TASKS],
+    ("strongroom lab shell", "service"): ["red", "blue", "twitter"],
+}
+"""The values that the lab's parsers do not list, by command and argument."""
+
 _HEAD = "# Completion for strongroom and strongroom-agent. Written by `make docs`; do not edit."
 _BASH_TAIL = r"""
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
-    local current=${COMP_WORDS[COMP_CWORD]}
+    local current=${COMP_WORDS[COMP_CWORD]} program=${COMP_WORDS[0]/#\~/$HOME} hidden='-*'
     [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
+    [[ $current == = ]] && current=
+    [[ $current == -* ]] && hidden=
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
-    if [[ -n ${_strongroom_choices["$path $previous"]+known} ]]; then
-        word=${_strongroom_choices["$path $previous"]}
-    else
-        word=${_strongroom_words[$path]}
-        [[ $previous == --context ]] && word=
-        if [[ $previous == --context ||
-            $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
-            mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
-                timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
-            ((${#COMPREPLY[@]})) && return
-        fi
+    if [[ $previous == --context || $previous == --service ||
+        $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* &&
+        -z ${_strongroom_choices["$path $previous"]-} ]]; then
+        mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
+            timeout 0.9 "${program%-agent}" completion bash --names 2>/dev/null)
+        return
     fi
-    COMPREPLY=($(compgen -W "$word" -- "$current"))
+    word=${_strongroom_choices["$path $previous"]-${_strongroom_words[$path]}}
+    COMPREPLY=($(compgen -W "$word" -X "$hidden" -- "$current"))
 }
 complete -o default -F _strongroom strongroom strongroom-agent
 """
 _ZSH_TAIL = r"""
-local path_=${words[1]:t} word
-for word in ${words[2,CURRENT-1]}; do
-    (( ${+_strongroom_words[$path_ $word]} )) && path_+=" $word"
-done
-if (( ${+_strongroom_choices[$path_ ${words[CURRENT-1]}]} )); then
-    compadd -- ${=_strongroom_choices[$path_ ${words[CURRENT-1]}]}
-else
-    local -a names_
-    [[ $words[CURRENT-1] == --context ]] && _strongroom_words[$path_]=
-    if [[ $words[CURRENT-1] == --context ||
-        $path_ == "strongroom "(secret|config|service|node)" "* &&
-        ( $words[CURRENT] != -* || $words[CURRENT] == *=* ) ]]; then
-        names_=(${(f)"$(printf '%s\0' "${(@)words[2,CURRENT]}" |
-            timeout 0.9 "${words[1]/#\~/$HOME}" completion zsh --names 2>/dev/null)"})
+_strongroom_complete() {
+    local path_=${words[1]:t} previous=$words[CURRENT-1] current=$words[CURRENT] word lead
+    local program=${words[1]/#\~/$HOME}
+    local -a found
+    for word in ${words[2,CURRENT-1]}; do
+        (( ${+_strongroom_words[$path_ $word]} )) && path_+=" $word"
+    done
+    [[ $current == --*=* ]] && previous=${current%%=*} lead=$previous= current=${current#*=}
+    if [[ $previous == --(context|service) ||
+        $path_ == "strongroom "(secret|config|service|node)" "* && $current != -* &&
+        -z ${_strongroom_choices[$path_ $previous]} ]]; then
+        found=(${(f)"$(printf '%s\0' "${(@)words[2,CURRENT]}" |
+            timeout 0.9 "${program%-agent}" completion zsh --names 2>/dev/null)"})
+    else
+        found=(${=_strongroom_choices[$path_ $previous]-$_strongroom_words[$path_]})
+        [[ $current == -* ]] || found=(${found:#-*})
+        found=($lead${^found})
     fi
-    compadd -- ${names_:-${=_strongroom_words[$path_]}} || _files
+    compadd -- $found || _files
+}
+if (( $+CURRENT && $+words )); then
+    _strongroom_complete  # Tab has loaded this file from $fpath.
+else
+    (( $+functions[compdef] )) || { autoload -Uz compinit && compinit -i -D }
+    compdef _strongroom_complete strongroom strongroom-agent
 fi
 """
 
@@ -71,20 +88,23 @@ function __strongroom_complete
     for word in $words[2..-1]
         __strongroom_words "$path $word" >/dev/null; and set path "$path $word"
     end
-    __strongroom_choices "$path $words[-1]"; and return
     set -l current (commandline -ct)
-    if string match -qr '^strongroom (secret|config|service|node) ' -- $path
-        and not string match -qr -- '^-[^=]*$' "$current"
-        or string match -q -- --context $words[-1]
-        set -l program (string replace -r '^~' $HOME -- $words[1])
+    set -l previous $words[-1]
+    set -l lead (string match -r -- '^--[^=]+=' "$current")
+    and set previous (string trim -r -c = -- $lead)
+    if set -l choices (__strongroom_choices "$path $previous")
+        string join \n -- "$lead"$choices
+    else if string match -qr -- '^-[^=]*$' "$current"
+        __strongroom_words $path
+    else if contains -- $previous --context --service
+        or string match -qr '^strongroom (secret|config|service|node) ' -- $path
+        set -l program (string replace -r '^~' $HOME -- $words[1] |
+            string replace -r -- '-agent$' '')
         printf '%s\0' $words[2..-1] "$current" |
-            command timeout 0.9 $program completion fish --names 2>/dev/null | string match '*'
-        # Only by their beginning: fish would make the flag --drop-rollback of the name "d".
-        or string match -q -- --context $words[-1]
-        or __strongroom_words $path | string match -- "$current*"
-        return
+            command timeout 0.9 $program completion fish --names 2>/dev/null
+    else
+        __strongroom_words $path | string match -v -- '-*'
     end
-    __strongroom_words $path
 end
 complete -c strongroom -a '(__strongroom_complete)'
 complete -c strongroom-agent -a '(__strongroom_complete)'
@@ -102,7 +122,7 @@ def zsh() -> str:
     """Return the completion for zsh."""
     words, choices = _tables()
     lines = ["#compdef strongroom strongroom-agent", _HEAD]
-    lines += _table("local -A", words, choices, '"{}" "{}"')
+    lines += _table("typeset -gA", words, choices, '"{}" "{}"')
     return "\n".join(lines) + _ZSH_TAIL
 
 
@@ -112,7 +132,7 @@ def fish() -> str:
     for name, table in zip(("words", "choices"), _tables(), strict=True):
         lines += [f"function __strongroom_{name}", "    switch $argv[1]"]
         for path, found in table.items():
-            lines += [f"        case '{path}'", f"            string split -- ' ' '{found}'"]
+            lines += [f"        case '{path}'", f"            printf '%s\\n' {found}".rstrip()]
         lines += ["        case '*'", "            return 1", "    end", "end"]
     return "\n".join(lines) + _FISH_TAIL
 
@@ -129,8 +149,8 @@ def _table(
 def _tables() -> tuple[dict[str, str], dict[str, str]]:
     """Return two tables of completion candidates, whose values are space-separated words.
 
-    The first table maps each command to its subcommands and flags. The second maps "COMMAND FLAG"
-    to the flag's allowed values.
+    The first table maps each command to its subcommands, flags and fixed arguments. The second maps
+    "COMMAND FLAG" to the flag's allowed values.
     """
     words: dict[str, list[str]] = {"strongroom": ["--context", "--version"], "strongroom-agent": []}
     choices: dict[str, str] = {}
@@ -144,6 +164,7 @@ def _take(
     parser: argparse.ArgumentParser, path: str, words: dict[str, list[str]], choices: dict[str, str]
 ) -> None:
     words[path] = []
+    values_by_flag: dict[str, list[str]] = {}
     for action in actions_of(parser):
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001  # argparse has no public way to list them
             for name, verb in action.choices.items():
@@ -151,6 +172,13 @@ def _take(
                 _take(verb, f"{path} {name}", words, choices)
             continue
         words[path] += [flag for flag in action.option_strings if flag.startswith("--")]
-        for flag in action.option_strings:
-            if action.choices is not None:
-                choices[f"{path} {flag}"] = " ".join(map(str, action.choices))
+        values = [str(value) for value in action.choices or _LAB_NAMES.get((path, action.dest), ())]
+        if not action.option_strings:
+            words[path] += values
+        elif action.nargs != 0 and action.dest != "context":
+            values_by_flag |= dict.fromkeys(action.option_strings, values)
+    # An empty entry keeps a subcommand or an exercise from being offered as a flag's value.
+    has_arguments = any(not word.startswith("-") for word in words[path])
+    for flag, values in values_by_flag.items():
+        if values or has_arguments:
+            choices[f"{path} {flag}"] = " ".join(values)

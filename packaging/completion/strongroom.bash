@@ -61,8 +61,8 @@ declare -gA _strongroom_words=(
     ["strongroom dev"]="--quiet --keep-alive --hook-directory"
     ["strongroom setup"]="--dry-run --unlock --unlock-key-file --docker --engine --node-ttl --service-ttl --name --advertise --manager --token-file --role --remove --restore --recovery-key-file --new-authorities --new-unlock-key-file --replace-node"
     ["strongroom lab"]="--list --scenario --auto --once --verbose --stay-up --keep --engine --page --no-page --directory --runtime --port shell task class reset bundle"
-    ["strongroom lab shell"]="--directory --runtime --port"
-    ["strongroom lab task"]="--list --check --hint --solution --text --student --engine --page --no-page --directory --runtime --port"
+    ["strongroom lab shell"]="red blue twitter --directory --runtime --port"
+    ["strongroom lab task"]="leaked-password git-history in-the-environment in-the-log never-revoked ci-log source-map kubernetes-manifest error-page decoy-key move-it rotate who-had-it broken-rotation too-much stolen-node power-loss restore tampered-record locked-quorum --list --check --hint --solution --text --student --engine --page --no-page --directory --runtime --port"
     ["strongroom lab class"]="--file join add board page ctfd"
     ["strongroom lab class join"]="--student"
     ["strongroom lab class add"]="--file"
@@ -71,7 +71,7 @@ declare -gA _strongroom_words=(
     ["strongroom lab class ctfd"]="--file"
     ["strongroom lab reset"]="--directory --runtime --port"
     ["strongroom lab bundle"]="--output"
-    ["strongroom completion"]=""
+    ["strongroom completion"]="bash zsh fish"
     ["strongroom init"]="--engine --trust-domain --operator --node-ttl --service-ttl --unlock-key-file --service-ids --context --admin-socket"
     ["strongroom join"]="--manager --token-file --unlock-key-file --admin-socket"
     ["strongroom manager"]="run ls rm promote demote"
@@ -158,7 +158,7 @@ declare -gA _strongroom_words=(
     ["strongroom key unlock verify"]="--unlock-key-file --context --format --quiet --verbose"
     ["strongroom ca"]="ls rotate update"
     ["strongroom ca ls"]="--context --format --quiet --verbose"
-    ["strongroom ca rotate"]="--yes --detach --context --format --quiet --verbose"
+    ["strongroom ca rotate"]="control workload root --yes --detach --context --format --quiet --verbose"
     ["strongroom ca update"]="--service-ttl --context --format --quiet --verbose"
     ["strongroom backup"]="create verify export ls restore lost rights key"
     ["strongroom backup create"]="--since --context --format --quiet --verbose --admin-socket"
@@ -232,6 +232,7 @@ declare -gA _strongroom_choices=(
     ["strongroom status --format"]="table json"
     ["strongroom ui --format"]="table json"
     ["strongroom compose adopt --format"]="table json"
+    ["strongroom compose --project-name"]=""
     ["strongroom image sign --format"]="table json"
     ["strongroom image add --format"]="table json"
     ["strongroom image ls --format"]="table json"
@@ -243,8 +244,20 @@ declare -gA _strongroom_choices=(
     ["strongroom setup --unlock"]="person systemd"
     ["strongroom setup --engine"]="sqlite etcd"
     ["strongroom setup --role"]="worker manager"
-    ["strongroom lab --engine"]="etcd sqlite"
+    ["strongroom lab shell --directory"]=""
+    ["strongroom lab shell --runtime"]=""
+    ["strongroom lab shell --port"]=""
+    ["strongroom lab task --student"]=""
     ["strongroom lab task --engine"]="etcd sqlite"
+    ["strongroom lab task --directory"]=""
+    ["strongroom lab task --runtime"]=""
+    ["strongroom lab task --port"]=""
+    ["strongroom lab class --file"]=""
+    ["strongroom lab --scenario"]="tour encryption stolen-worker failover locked hostile-app two-teams by-itself bad-rotation compromise deadman disaster red-to-red raftos"
+    ["strongroom lab --engine"]="etcd sqlite"
+    ["strongroom lab --directory"]=""
+    ["strongroom lab --runtime"]=""
+    ["strongroom lab --port"]=""
     ["strongroom init --engine"]="sqlite etcd"
     ["strongroom manager ls --format"]="table json"
     ["strongroom manager rm --format"]="table json"
@@ -328,23 +341,21 @@ declare -gA _strongroom_choices=(
 )
 _strongroom() {
     local path=${COMP_WORDS[0]##*/} previous=${COMP_WORDS[COMP_CWORD-1]} word
-    local current=${COMP_WORDS[COMP_CWORD]}
+    local current=${COMP_WORDS[COMP_CWORD]} program=${COMP_WORDS[0]/#\~/$HOME} hidden='-*'
     [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
+    [[ $current == = ]] && current=
+    [[ $current == -* ]] && hidden=
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
-    if [[ -n ${_strongroom_choices["$path $previous"]+known} ]]; then
-        word=${_strongroom_choices["$path $previous"]}
-    else
-        word=${_strongroom_words[$path]}
-        [[ $previous == --context ]] && word=
-        if [[ $previous == --context ||
-            $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* ]]; then
-            mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
-                timeout 0.9 "${COMP_WORDS[0]/#\~/$HOME}" completion bash --names 2>/dev/null)
-            ((${#COMPREPLY[@]})) && return
-        fi
+    if [[ $previous == --context || $previous == --service ||
+        $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* &&
+        -z ${_strongroom_choices["$path $previous"]-} ]]; then
+        mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
+            timeout 0.9 "${program%-agent}" completion bash --names 2>/dev/null)
+        return
     fi
-    COMPREPLY=($(compgen -W "$word" -- "$current"))
+    word=${_strongroom_choices["$path $previous"]-${_strongroom_words[$path]}}
+    COMPREPLY=($(compgen -W "$word" -X "$hidden" -- "$current"))
 }
 complete -o default -F _strongroom strongroom strongroom-agent

@@ -32,6 +32,10 @@ TRIED = [
     ("/opt/bin/strongroom secret create --l", {"--label"}, {"--wait"}),
     ("strongroom events --format ''", {"table", "json"}, {"--follow"}),
     ("strongroom-agent run --mounts ''", {"kernel", "given"}, {"--run-dir"}),
+    ("strongroom lab task ''", {"leaked-password", "stolen-node"}, {"--hint"}),
+    ("strongroom lab task --h", {"--hint"}, {"stolen-node"}),
+    ("strongroom lab --scenario ''", {"tour", "failover"}, {"task", "--auto"}),
+    ("strongroom completion ''", {"bash", "zsh", "fish"}, {"--names"}),
     # A name that somebody gave is no command.
     ("strongroom secret inspect secret --f", {"--format"}, {"create"}),
 ]
@@ -124,9 +128,29 @@ def test_shell_completion_gives_up_silently_if_strongroom_hangs(
     root: Path, program: Path, shell: str
 ) -> None:
     program.write_text("#!/bin/sh\necho error >&2; sleep 5; echo db")
-    found = complete(root, shell, f"{program} secret rm d")
-    assert "db" not in found
-    assert shell == "zsh" or not found  # zsh itself leaves out the flags
+    assert complete(root, shell, f"{program} secret rm d") == set()
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+@pytest.mark.parametrize(
+    "words", ["secret create", "secret rotate db --overlap", "team rm", "lab task --student"]
+)
+def test_only_files_are_offered_for_a_value_that_is_not_known(root, program, shell, words):
+    program.write_text("#!/bin/sh\n")
+    assert complete(root, shell, f"{program} {words} ''") <= {"bin/"}
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_service_flag_of_the_agent_completes_the_names_that_strongroom_lists(root, program, shell):
+    program.write_text("#!/bin/sh\necho web")
+    program.with_name("strongroom-agent").touch(0o755)
+    assert complete(root, shell, f"{program}-agent exec --service w") == {"web"}
+
+
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
+def test_zsh_script_registers_itself_when_it_is_sourced(root):
+    script = f"source <(cat '{root}/packaging/completion/_strongroom'); echo $_comps[strongroom]"
+    assert run_completion("zsh", script) == {"_strongroom_complete"}
 
 
 @pytest.mark.parametrize(

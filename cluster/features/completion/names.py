@@ -78,6 +78,7 @@ def find_wanted(words: Sequence[str]) -> Wanted | None:
         return Wanted("context", prefix, None)
     parser = Parser()
     add_connection(parser)
+    parser.add_argument("--service")  # of `strongroom-agent`, whose parsers are not loaded here
     arguments: list[str] = []
     context, awaited = None, None  # `awaited`: the flag whose value comes next
     for word in _split_flags(typed):
@@ -93,7 +94,7 @@ def find_wanted(words: Sequence[str]) -> Wanted | None:
             awaited = None
         else:
             arguments.append(word)
-            if len(arguments) == 2:  # noqa: PLR2004  # the noun and the verb
+            if len(arguments) == 2 and arguments[0] in _KINDS:  # noqa: PLR2004  # noun and verb
                 parser = _build_parser(*arguments)
     if awaited is not None:
         kind = awaited.removesuffix("_add").removesuffix("_rm")
@@ -113,8 +114,7 @@ def _build_parser(noun: str, verb: str) -> Parser:
     """Return the parser for `strongroom NOUN VERB`, or an empty parser for an unknown command."""
     parser = Parser()
     parser.asked = verb
-    if noun in _KINDS:
-        command_module(noun).add_commands(parser)
+    command_module(noun).add_commands(parser)
     return parser.verbs.get(verb) or Parser()
 
 
