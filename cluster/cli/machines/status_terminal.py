@@ -9,7 +9,6 @@ from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import counted, exact_time
-from strongroom.cluster.client.summaries import qualify_sealed
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_table import print_fitted
 from strongroom.cluster.protocol.api.managers import Unlocking
@@ -22,6 +21,22 @@ if TYPE_CHECKING:
 
 _COMMAND: Final = re.compile(r"`([^`]+)`")
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+_IF_NO_KEY: Final = "if no unlock key was ever written to that disk"
+_UNLOCKING: Final = {
+    "operator": "an operator enters the key. That protects the secrets against theft of the "
+    f"machine or its disk, {_IF_NO_KEY}.",
+    "tpm": "automatic, with the TPM. That protects the secrets against theft of the disk alone, "
+    f"{_IF_NO_KEY}, but not against theft of the whole machine.",
+    "host-key": "automatic, with a key on the same disk. That does not protect the secrets against "
+    "theft of the machine or its disk.",
+    "credential": "automatic, with a systemd credential. That protects the secrets against theft "
+    "of the disk only if the key is elsewhere, and not against theft of the whole machine.",
+    "command": "automatic, with a key from a command. That protects the secrets against theft of "
+    "the machine or its disk only if the thief cannot get the key in the same way.",
+    "file": "automatic, with a key file. That protects the secrets against theft of the machine or "
+    "its disk only if the thief does not get that file too.",
+}
+"""What each source of the unlock key protects: the table of `manager.keys.unlocking`, in words."""
 
 
 class _Steps(NamedTuple):
@@ -150,7 +165,10 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
 
 def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
     """Print the problems with their fixes; a fix shared by consecutive problems appears once."""
-    for is_unhealthy, heading, tone in ((True, "Unhealthy", Tone.BAD), (False, "Weak", Tone.WARN)):
+    for is_unhealthy, heading, tone in (
+        (True, "Unhealthy", Tone.BAD),
+        (False, "Weak points", Tone.WARN),
+    ):
         section = [problem for problem in problems if problem.is_unhealthy is is_unhealthy]
         if section:
             _print_heading(heading, tone)
@@ -205,11 +223,15 @@ def _print_cluster(status: ClusterSummary, omission: str) -> None:
     counts = (status.get("secrets"), "secret"), (status.get("services"), "service")
     stored = [counted(number, noun) for number, noun in counts if number is not None]
     stored += [f"{engine.get('kind')} {engine.get('version')}"] if engine else []
+    # The incarnation matters only to tell a restored cluster from its original.
+    was_restored = status.get("previous_incarnation") or any(
+        finding.get("code") == Code.LATER_INCARNATION for finding in status["findings"]
+    )
     write_line()
     for term, text in (
         ("store", ", ".join([*stored, f"key epoch {cell(status.get('key_epoch'))}"])),
         ("cluster", f"{cell(status.get('cluster_id'))} ({cell(status.get('trust_domain'))})"),
-        ("incarnation", status.get("incarnation")),
+        ("incarnation", status.get("incarnation") if was_restored else None),
         ("before it", status.get("previous_incarnation")),
     ):
         if text:
@@ -220,20 +242,15 @@ def _print_cluster(status: ClusterSummary, omission: str) -> None:
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
-    rows = [
-        [
-            name,
-            unlocking.get("by"),
-            unlocking.get("stolen_disk"),
-            unlocking.get("stolen_machine"),
-            unlocking.get("root"),
-        ]
-        for name, unlocking in managers
-        if unlocking is not None  # a manager of 0.1.0 does not send it
-    ]
-    if rows:
-        write_line()
-        headings = "MANAGER", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"
-        print_fitted(headings, rows, exact=True)
-    if caveat := qualify_sealed(unlocking for _, unlocking in managers):
-        write_wrapped(Span(f"{caveat}.", Tone.FAINT))
+    """Say how each manager is unlocked, and what that protects; once for each method."""
+    names: dict[str, list[str]] = {}
+    for name, unlocking in managers:
+        if unlocking is not None:  # a manager of 0.1.0 does not send it
+            names.setdefault(cell(unlocking.get("by")), []).append(cell(name))
+    if not names:
+        return
+    _print_heading("Unlocking after a restart", Tone.STRONG)
+    for method, alike in names.items():
+        text = _UNLOCKING.get(method, f"{method}. What that protects is not known.")
+        write_wrapped(f"{', '.join(alike)}: {text}", first="- ")
+    write_wrapped("Root on an unlocked manager can always read the secrets.", first="- ")

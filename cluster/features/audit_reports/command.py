@@ -23,6 +23,7 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import (
     ExitCode,
     cell,
@@ -42,6 +43,7 @@ from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, mom
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.audit_statement import AuditStatement
+    from strongroom.cluster.protocol.api.managers import Manager
 
 FOLLOW_S: Final = 1.0
 ARCHIVES_TIMEOUT_S: Final = 3_600.0
@@ -202,6 +204,15 @@ def _resolve_times(args: Namespace, connection: Connection) -> tuple[str, str]:
     return resolve(args.since), resolve(args.until)
 
 
+def _prepare_names(args: Namespace) -> ManagerNames:
+    def fetch() -> list["Manager"]:
+        from strongroom.cluster.protocol.api.managers import list_managers
+
+        return connect(args).send(list_managers())["managers"]
+
+    return ManagerNames(fetch)
+
+
 def _fetch_pages(
     args: Namespace,
     connection: Connection,
@@ -216,9 +227,10 @@ def _fetch_pages(
     `times` is the (since, until) pair from `_resolve_times`. `cursor` continues an earlier listing,
     and `limit` is the maximum number of entries per page.
     """
+    args.caller = _prepare_names(args).resolve_caller(args.caller or "")  # once, also for --follow
     while True:
         request = api.read_audit(
-            caller=args.caller or "",
+            caller=args.caller,
             action=args.action or "",
             resource=args.resource or "",
             request_id=args.request_id or "",
@@ -253,7 +265,7 @@ _SECOND: Final = len("2026-01-01T00:00:00")
 
 
 def _tail(args: Namespace) -> None:
-    connection = connect(args)
+    connection, names = connect(args), _prepare_names(args)
     times = _resolve_times(args, connection)
     last: list[api.AuditLogEntry] = []
     up_to = 0
@@ -265,22 +277,22 @@ def _tail(args: Namespace) -> None:
             break
     _print_legend(args)
     for entry in reversed(last[: args.lines]):
-        _print_entry(args, entry)
+        _print_entry(args, entry, names)
     while args.follow:
         time.sleep(FOLLOW_S)
         for page in _fetch_pages(args, connection, times, cursor=up_to):
             for entry in page["entries"]:
-                _print_entry(args, entry)
+                _print_entry(args, entry, names)
             up_to = max(up_to, page.get("up_to", 0))
 
 
 def _query(args: Namespace) -> None:
-    connection = connect(args)
+    connection, names = connect(args), _prepare_names(args)
     number = 0
     for number, entry in enumerate(_fetch_entries(args, connection), 1):
         if number == 1:
             _print_legend(args)
-        _print_entry(args, entry)
+        _print_entry(args, entry, names)
         if number == args.limit:
             break
     if not number:
@@ -294,7 +306,7 @@ def _print_legend(args: Namespace) -> None:
         print_legend()
 
 
-def _print_entry(args: Namespace, entry: api.AuditLogEntry) -> None:
+def _print_entry(args: Namespace, entry: api.AuditLogEntry, names: ManagerNames) -> None:
     if args.format == "json":
         say(json.dumps(entry))
     elif args.quiet:
@@ -302,7 +314,7 @@ def _print_entry(args: Namespace, entry: api.AuditLogEntry) -> None:
     elif is_for_people(args):
         from strongroom.cluster.features.audit_reports.terminal_lines import print_entry
 
-        print_entry(with_delivery_names(entry))
+        print_entry(with_delivery_names(entry), names)
     else:
         say("  ".join(_columns(with_delivery_names(entry))))
 
@@ -342,6 +354,13 @@ def _verify(args: Namespace) -> int:
         print_json(verdict)
     elif args.quiet:
         say("whole" if whole else "broken")
+    elif is_for_people(args):
+        from strongroom.cluster.features.audit_reports.terminal_lines import print_verdict
+
+        compared = "" if file is None else _describe_comparison(verdict)
+        print_verdict(
+            verdict, compared.replace("with 1 chains", "with 1 chain"), _prepare_names(args)
+        )
     else:
         chains = verdict["chains"]
         say(f"chains       {len(chains)} with {cell(verdict.get('links'))} links")

@@ -1,9 +1,11 @@
-"""Prints audit entries in a readable form for a terminal."""
+"""Prints audit entries and the result of `audit verify` in a readable form for a terminal."""
 
 from strongroom.cluster.client import readable
+from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
-from strongroom.cluster.protocol.api.audit import AuditLogEntry
+from strongroom.cluster.client.terminal_table import TIME
+from strongroom.cluster.protocol.api.audit import AuditLogEntry, AuditVerdict
 
 
 def print_legend() -> None:
@@ -12,12 +14,12 @@ def print_legend() -> None:
     write_wrapped(Span(legend, Tone.FAINT))
 
 
-def print_entry(entry: AuditLogEntry) -> None:
+def print_entry(entry: AuditLogEntry, names: ManagerNames) -> None:
     """Print an audit entry's time, caller, action and resource. Refused requests are marked."""
     times = entry.get("count", 1)
     write_wrapped(
         Span("" if entry.get("allowed") is True else "REFUSED", Tone.BAD),
-        readable.who(entry.get("caller")),
+        names.insert_names(readable.who(entry.get("caller"))),
         Span(cell(entry.get("action")), Tone.STRONG),
         cell(entry.get("resource")),
         f"{times} times" if times > 1 else "",
@@ -25,3 +27,26 @@ def print_entry(entry: AuditLogEntry) -> None:
         first=Span(f"{readable.exact_time(entry['at'])}  ", Tone.FAINT),
         indent="    ",
     )
+
+
+def print_verdict(verdict: AuditVerdict, compared: str, names: ManagerNames) -> None:
+    """Print the result of a verification. `compared` describes the signed checkpoint, if any."""
+
+    def print_row(term: str, *parts: str | Span) -> None:
+        write_wrapped(*parts, first=Span(f"{term:<13}", Tone.FAINT))
+
+    print_row("chains", f"{len(verdict['chains'])} with {cell(verdict.get('links'))} links")
+    print_row("records", f"{cell(verdict.get('records'))} compared with them")
+    # The API calls the end of the archives a checkpoint too, but it is not a signed one.
+    if end := verdict.get("checkpoint"):
+        place = names.insert_names(f"{end['export']} on manager {end['exported_by']}")
+        print_row(
+            "archived", f"older entries, last at {readable.exact_time(end['at'])} UTC in {place}"
+        )
+    if compared:
+        compared = TIME.sub(lambda found: f"{readable.exact_time(found[0])} UTC", compared)
+        print_row("compared", names.insert_names(compared))
+    result = Span("OK,", Tone.GOOD) if verdict.get("whole") is True else Span("FAILED,", Tone.BAD)
+    print_row("verdict", result, f"at revision {cell(verdict.get('revision'))}")
+    for wrong in verdict["wrong"]:
+        print_row("wrong", f"{cell(wrong.get('kind'))}: {cell(wrong.get('what'))}")

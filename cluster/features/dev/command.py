@@ -142,11 +142,13 @@ def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped
     """
     if isolation == dev_paths.FULL_ISOLATION:
         return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
-    reason, advice = "without root's right to mount", ""
+    reason, advice = "this account cannot mount file systems", ""
     if obstacle == dev_paths.SWAP:
-        reason = "with swap on and no tmpfs `noswap` (Linux before 6.4, or a user namespace)"
+        reason = "swap is on and tmpfs lacks `noswap` (Linux before 6.4, or a user namespace)"
         advice = " For isolation, run `swapoff -a` as root of the host, and start again."
-    line = f"No isolation {reason}: services share your uid and can read each other's files"
+    line = (
+        f"No isolation, because {reason}: services share your uid and can read each other's files"
+    )
     if isolation == dev_paths.NO_ISOLATION:
         line += "; `exec` has no /run/secrets"
     if is_swapped:

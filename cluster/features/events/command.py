@@ -11,14 +11,18 @@ import shlex
 import time
 from argparse import Namespace
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell, is_for_people, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage, Unavailable
 from strongroom.cluster.protocol.parsing import duration_s, moment
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.managers import Manager
 
 FIELDS: Final = ("type", "action", "name")
 GIVE_UP_S: Final = 60.0
@@ -81,8 +85,16 @@ def _events(args: Namespace) -> None:
     _refuse_time(args.since or "")
     if is_for_people(args):
         say("Times are in UTC.")
+    names = ManagerNames(lambda: _fetch_managers(args))
     for event in _follow_events(args) if args.follow else _fetch_past_events(args):
-        _show(args, event)
+        _show(args, event, names)
+
+
+def _fetch_managers(args: Namespace) -> list["Manager"]:
+    """Fetch the managers from the status, which every role may read."""
+    from strongroom.cluster.protocol.api.status import read_status
+
+    return connect(args).send(read_status())["managers"]
 
 
 def _fetch_past_events(args: Namespace) -> Iterator[EventLine]:
@@ -153,7 +165,7 @@ def _read_lines(
         yield request.parse_line(line, "events")
 
 
-def _show(args: Namespace, event: EventLine) -> None:
+def _show(args: Namespace, event: EventLine, names: ManagerNames) -> None:
     if args.format == "json":
         say(json.dumps(event))
     elif args.quiet:
@@ -161,7 +173,7 @@ def _show(args: Namespace, event: EventLine) -> None:
     elif is_for_people(args):
         from strongroom.cluster.features.events.sentences import print_event
 
-        print_event(event)
+        print_event(event, names)
     else:
         say(_format_event(event))
 

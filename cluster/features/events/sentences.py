@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.client import readable
+from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
@@ -16,12 +17,12 @@ have no audit entry.
 """
 
 
-def print_event(event: EventLine) -> None:
+def print_event(event: EventLine, names: ManagerNames) -> None:
     """Print the time in UTC, and who did what, such as "secret db updated by operator/alice"."""
     kind, action, cause = event.get("type"), event.get("action"), event.get("cause")
     sentence = f"{kind} {event.get('name')} {action}d"
     if by := event.get("by"):
-        sentence += f" by {readable.who(by)}"
+        sentence += f" by {names.insert_names(readable.who(by))}"
     if changes := ", ".join(_describe_changes(event.get("attributes", {}))):
         sentence += f": {changes}"
     how = f"({cause})" if cause and cause != f"{kind}.{action}" else ""

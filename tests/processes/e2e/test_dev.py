@@ -242,7 +242,7 @@ def test_dev_cluster_runs_without_service_isolation_if_secrets_could_be_swapped_
     assert done.stdout == b"0\nc4nary-value", done.stderr
     (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
     assert "swapoff" in line
-    assert "right to mount" not in line
+    assert "cannot mount" not in line
 
     done = run_script(user, script, without_noswap(user.home, has_swap=False))
     assert re.fullmatch(rb"\d{5}\nc4nary-value", done.stdout), done.stderr
@@ -253,7 +253,7 @@ def test_dev_cluster_runs_without_service_isolation_if_secrets_could_be_swapped_
 def test_dev_without_mount_permission_does_not_suggest_disabling_swap(user):
     done = run_script(user, "true", (*without_noswap(user.home, has_swap=True), *NO_NAMESPACES))
     assert done.returncode == 0, done.stderr
-    assert "right to mount" in done.stderr
+    assert "cannot mount" in done.stderr
     assert "swapoff" not in done.stderr
 
 

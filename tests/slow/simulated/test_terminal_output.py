@@ -157,7 +157,7 @@ def test_layout_tests_cover_every_list_and_inspect_command() -> None:
 def test_terminal_output_has_no_overlong_lines_or_raw_values_such_as_iso_timestamps(
     shell: Shell, width: int
 ):
-    raw = re.compile(r"\dT\d\d:|spiffe://| \d+\.0$|: -$")
+    raw = re.compile(r"\dT\d\d:|spiffe://|manager/\w{26}| \d+\.0$|: -$")
     lines = [(command, line) for command in READS for line in shell.screen(command, width=width)]
     assert [entry for entry in lines if len(entry[1]) > width or raw.search(entry[1])] == []
 
@@ -191,6 +191,11 @@ def test_piped_output_omits_fields_that_earlier_releases_lacked(shell: Shell) ->
         shell.ok("service", "rm", "lonely")
 
 
+def test_audit_search_finds_a_manager_by_the_name_that_a_terminal_shows(shell: Shell) -> None:
+    (manager,) = shell.json("manager", "ls")
+    assert f" manager/{manager['id']} " in shell.ok("audit", "query", "--caller", "manager/m1")
+
+
 def test_progress_message_fits_the_terminal_and_is_erased(shell: Shell) -> None:
     with capture_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
         assert main(["audit", "verify"]) == 0
@@ -214,6 +219,8 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
         ("rollout inspect", r"\Aweb: the rollout of spec 2 is paused(?![\s\S]*done: )"),
         ("rollout ls", r" rollback +db +version 1 "),
         ("team inspect", r"^grants: +team=shop:control, tier=web:use$"),
+        ("audit query", r" manager/m1 "),
+        ("audit verify", r"^verdict +OK, "),
         ("events", r"secret db updated by operator/admin: version from 2 to 1"),
         ("secret where", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
         ("node exposure", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),

@@ -11,6 +11,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.manager.keys.unlocking import KeySource
 from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.components.stores import build_node_record, build_secret_record
@@ -150,9 +151,23 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
 async def test_status_warns_that_disk_theft_protection_requires_keeping_unlock_keys_off_disk(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
-    assert '"sealed" assumes that no unlock key was ever written' in show_status(
-        await read_status(unhealthy_cluster)
-    )
+    shown = show_status(await read_status(unhealthy_cluster), width=300)
+    assert re.search("m2: an operator .* if no unlock key was ever written", shown)
+
+
+async def test_status_says_what_each_way_of_unlocking_protects(unhealthy_cluster, show_status):
+    status = await read_status(unhealthy_cluster)
+    for source in KeySource:
+        status["managers"][0]["unlocking"]["by"] = source
+        assert re.search("- m1.* against theft", show_status(status, width=300)), source
+
+
+async def test_status_shows_the_incarnation_only_after_a_restore(unhealthy_cluster, show_status):
+    status = await read_status(unhealthy_cluster)
+    assert status["incarnation"] not in show_status(status)
+    assert status["incarnation"] in show_status({**status, "previous_incarnation": "0.a"})
+    status["findings"][0]["code"] = "later_incarnation"
+    assert status["incarnation"] in show_status(status)
 
 
 async def test_status_summary_omits_ready_nodes_if_manager_has_no_majority(
