@@ -8,6 +8,7 @@ characters are neutralised too, so that a malicious label cannot hide or reorder
 import asyncio
 from argparse import Namespace
 from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +25,7 @@ from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.retained_files import SEEING_ALL
 from strongroom.cluster.features.ui import filters, picture
+from strongroom.cluster.features.ui.advice import advise
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.forms.offers import Offers
@@ -185,6 +187,7 @@ class Pages:
             lstrip_blocks=True,
         )
         self._templates.filters |= filters.FILTERS
+        self._templates.filters["advised"] = partial(advise, self._commands)
         self._templates.tests["in_use"] = is_in_use
         self._templates.globals |= {
             "command": self._commands.command,

@@ -91,6 +91,30 @@ def test_secret_entered_in_a_web_form_is_delivered_to_a_new_service(
     assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
 
 
+def test_value_is_the_first_text_box_after_the_name(person: BrowserUser) -> None:
+    person.open("/edit/new-secret")
+    assert person.tab.evaluate("document.querySelector('textarea').name") == "value"
+
+
+def test_final_line_break_is_pointed_out_and_can_be_removed_before_sending(cluster, person):
+    is_warned = "document.getElementById('newline').checkVisibility()"
+    person.open("/edit/new-secret")
+    person.fill(name="entered", value="two\nlines\n")
+    assert person.tab.evaluate(is_warned) is False
+    person.fill(value="password\n\n")
+    assert person.tab.evaluate(is_warned)
+    assert_usable(person)
+    person.tab.evaluate("document.querySelector('#newline button').click()")
+    person.follow("Create secret")
+    cluster.create_service("enter", 20020, "entered")
+    assert_file(cluster, "enter", "entered", b"password")
+
+
+def test_audit_page_shows_and_finds_a_manager_by_name(person: BrowserUser) -> None:
+    person.open("/audit?caller=manager/m1")
+    assert "manager/m1" in person.text("#entries tbody")
+
+
 def test_new_service_form_can_search_for_secrets_when_there_are_too_many_to_list(
     cluster: RunningCluster, person: BrowserUser
 ) -> None:
@@ -200,6 +224,7 @@ def test_forms_remove_secrets_and_services_after_confirmation(
     person.fill(confirm="typo")
     person.follow("Remove secret")
     assert "only for a rollback" in person.text("#drop_rollback-error")
+    assert "Give up their rollback" in person.text("#drop_rollback-error")
     assert_usable(person)
     person.choose(drop_rollback="yes")
     person.follow("Remove secret")
@@ -226,6 +251,7 @@ def test_forms_work_without_javascript(cluster: RunningCluster, person: BrowserU
         person.fill(name="plain", value=CANARY)
         person.follow("Create secret")
         assert "plain" in person.text("#name-error")
+        assert "strongroom" not in person.text("#name-error")
         assert person.tab.evaluate("document.getElementById('value').value") == ""
         person.open("/edit/rotate?secret=plain")
         person.fill(value=f"{CANARY}\nb")

@@ -206,7 +206,8 @@ class Forms:
         memory.
         """
         if parts.cut_at in VALUE_FIELDS:
-            return FieldError(parts.cut_at, PayloadTooLarge().message)
+            lost = "any fields below it were not received, so fill them in again"
+            return FieldError(parts.cut_at, f"{PayloadTooLarge().message}; {lost}")
         if parts.cut_at:
             return FieldError(WHOLE_FORM, "the entries are too long; shorten them")
         entries = Entries(parts.texts)

@@ -3,11 +3,13 @@
 from collections.abc import Mapping
 from typing import Final
 
+from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS
 from strongroom.cluster.protocol.api.audit import AuditLogEntry, read_audit
+from strongroom.cluster.protocol.api.managers import list_managers
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 FILTERS: Final = ("request_id", "caller", "action", "resource")
@@ -28,12 +30,13 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
         wanted.append(("refused", "true"))
     entries: list[AuditLogEntry] = []
     cursor = _parse_cursor(query.get("cursor", ""))
+    names = ManagerNames(lambda: client.send(list_managers())["managers"])
     for _ in range(READINGS):
         request = read_audit(
             order="newest",
             limit=ROWS,
             request_id=query.get("request_id", ""),
-            caller=query.get("caller", ""),
+            caller=names.resolve_caller(query.get("caller", "")),
             action=query.get("action", ""),
             resource=query.get("resource", ""),
             refused=bool(query.get("refused")),
@@ -50,7 +53,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
     flags = [word for name, value in wanted for word in _flag(name, value)]
     return {
         "query": {name: query.get(name, "") for name in (*FILTERS, "refused")},
-        "entries": entries,
+        "entries": [{**entry, "caller": names.insert_names(entry["caller"])} for entry in entries],
         "next": cursor,
         "line": commands.command("audit", "query", *flags),
     }

@@ -187,12 +187,12 @@ def test_hostile_text_is_escaped_in_diagram(page: Browser, manager: Canned) -> N
 
 
 @pytest.mark.parametrize(
-    ("incomplete", "label"), [(False, "Not given"), (True, "No delivery recorded")]
+    ("incomplete", "label"), [(False, "Not delivered"), (True, "No delivery recorded")]
 )
 def test_diagram_can_list_the_secrets_that_a_node_never_received(
     page, manager, incomplete, label
 ) -> None:
-    assert "What was not given is not known" in page.get("/picture?not_given=1").text
+    assert "were not delivered is not known" in page.get("/picture?not_given=1").text
     not_given = {"names": ["key"], "found": 900, "incomplete": incomplete}
     nodes = [{**build_node("n1"), "not_given": not_given}]
     manager.on("GET /v1/topology", (200, {"found": 1, "nodes": nodes}))

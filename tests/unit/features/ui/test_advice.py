@@ -1,0 +1,49 @@
+"""Tests that the web page adapts advice that was written for a terminal."""
+
+import pytest
+
+from strongroom.cluster.client import cautions
+from strongroom.cluster.client.credentials import describe_additions
+from strongroom.cluster.client.rotation_report import describe_queue
+from strongroom.cluster.features.ui.advice import advise
+from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.protocol import errors, read_once
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+PROD = Commands("prod")
+
+
+@pytest.mark.parametrize(
+    ("message", "advice"),
+    [
+        (errors.ServiceNotFound().message, 'href="/services"'),
+        (describe_queue("db", {}), 'use <a href="/edit/rotate?secret=db"'),
+        (
+            *cautions.of_read_once({"name": "db", "read_once": read_once.PASSWORD}),
+            'href="/edit/roll-back?secret=db"',
+        ),
+        (*describe_additions(SecretBytes(b"a\n"), "the value"), "rotate it"),
+        (*cautions.of_damage({"damaged": ["receipt"]}), "send the form again"),
+    ],
+)
+def test_advice_names_a_page_or_form_instead_of_a_command(message, advice):
+    assert advice in advise(PROD, message)
+    assert "<code>" not in advise(PROD, message)
+
+
+def test_command_without_a_form_is_given_whole_for_a_terminal():
+    command = "strongroom --context prod service update SERVICE --secret-add source=k,mode=0400"
+    shown = advise(PROD, *cautions.of_private_key("k", "rsa"))
+    assert shown.endswith(f"<code>{command}</code> in a terminal")
+
+
+def test_replaced_advice_keeps_the_problem_and_the_request_id():
+    shown = advise(PROD, "a caller of role auditor may not; any (other) advice (request abc)")
+    assert shown == "a caller of role auditor may not; ask an admin (request abc)"
+
+
+@pytest.mark.parametrize("name", ['"><b>', "../audit", "db&urgent=yes"])
+def test_quoted_text_adds_no_markup_and_no_link_of_its_own(name):
+    shown = advise(PROD, f"<b> `strongroom secret rotate {name}` <b>")
+    assert "<b>" not in shown
+    assert "<a " not in shown
