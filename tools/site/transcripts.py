@@ -1,4 +1,4 @@
-"""A Sphinx extension that marks prompts and output in `console` blocks, for the copy button.
+"""A Sphinx extension that marks prompts and output in code blocks, for the copy button.
 
 Pygments' own lexer takes the lines of a here-document for output, so the button would leave them
 out. It also leaves a blank line for each line of output, which a waiting program would read.
@@ -34,8 +34,19 @@ def split_transcript(text: str) -> Iterator[tuple[str, str]]:
             yield _OUTPUT, part["output"]
 
 
+def _is_sample(block: nodes.literal_block) -> bool:
+    """Return whether a block shows output, syntax or sample data, which may have random values.
+
+    A connection string is plain text too, but it is there to be copied.
+    """
+    is_connection_string = re.fullmatch(r"(?!http)[a-z:]+://.*", block.astext().strip())
+    return block.get("language") in {"text", "json"} and not is_connection_string
+
+
 def _mark_transcripts(_app: Sphinx, page: nodes.document, _name: str) -> None:
     for block in list(page.findall(nodes.literal_block)):
+        if _is_sample(block):
+            block["classes"].append("only-output")
         if block.get("language") != "console":
             continue
         pieces = list(split_transcript(block.astext()))
