@@ -4,6 +4,7 @@ import html
 import json
 import re
 import subprocess
+import tomllib
 from urllib.parse import unquote
 
 import pytest
@@ -55,8 +56,9 @@ def test_broken_link_fails_the_build_and_keeps_the_previously_built_site(
 ):
     pages = {
         "CHANGELOG.md": "# Changelog\n",
-        "docs/README.md": "# Manual\n\n[a](workbook/README.md) [b](design/README.md) "
-        f"[c](../CHANGELOG.md) {text}\n",
+        "docs/README.md": "# Manual\n\n## All\n\n[a](workbook/README.md) [b](design/README.md) "
+        f"[c](../CHANGELOG.md) [d](reference/cli.md) {text}\n",
+        "docs/reference/cli.md": "# Commands\n",
         "docs/workbook/README.md": "# Workbook\n",
         "docs/design/README.md": "# Design\n",
         "build/site/index.html": "the last site",
@@ -83,6 +85,11 @@ def test_only_the_trainers_copy_has_solutions_debriefs_and_answers(root, sites):
     trainers, students = (read_all_words(sites / copy) for copy in ("site", "site-students"))
     assert [text for text in spoilers if text not in trainers] == []
     assert [text for text in spoilers if text in students] == []
+
+
+def test_search_words_name_only_pages_that_exist(root):
+    named = tomllib.loads((root / "tools/site/search_words.toml").read_text())["pages"]
+    assert [page for page in named if not (root / f"docs/{page}.md").is_file()] == ["CHANGELOG"]
 
 
 def read_indexed_words(site, page):

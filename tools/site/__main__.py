@@ -12,6 +12,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tools.site.search import format_search_script
 from tools.site.sources import BrokenLinkError, load_pages
 
 _HERE = Path(__file__).resolve().parent
@@ -43,7 +44,9 @@ def build_site(root: Path, destination: Path, *, has_solutions: bool) -> str:
             return str(error)
         for name, text in pages.items():
             (source / name).write_text(text)
+        (source / "search.js").write_text(format_search_script(pages))
         options = ["--quiet", "--fail-on-warning", "--conf-dir", _HERE, "--doctree-dir", cache]
+        options += ["--define", f"html_search_scorer={source / 'search.js'}"]
         sphinx = subprocess.run(
             [sys.executable, "-m", "sphinx", *map(str, options), str(source), str(site)],
             stdout=subprocess.PIPE,

@@ -1,7 +1,5 @@
 """Sphinx's settings for the site. Nothing here may need a network or a web server."""
 
-from pathlib import Path
-
 from strongroom import __version__
 
 project = "Strongroom"
@@ -25,7 +23,6 @@ html_use_index = False
 html_static_path = ["static"]
 html_css_files = ["site.css"]
 html_js_files = ["print.js"]
-html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_show_search_summary = False  # it fetches each page, which browsers refuse in a local folder
 
 copybutton_selector = ":not(.only-output) > div.highlight pre"

@@ -15,7 +15,8 @@ SOLUTION = '<details class="solution">'
 
 INDEX = "docs/README.md"
 _WORKBOOK = "docs/workbook/README.md"
-_SUB_INDEXES = (_WORKBOOK, "docs/design/README.md")
+COMMANDS = "docs/reference/cli.md"
+_SUB_INDEXES = (_WORKBOOK, COMMANDS, "docs/design/README.md")
 _LINK = re.compile(r"(?<!!)\[[^\]]*\]\((?![a-z]+:)([^)#\s]+)[^)\s]*\)")
 _FENCE = r"^ *```.*?^ *```"
 
@@ -54,28 +55,31 @@ def _list_linked_pages(name: str, text: str) -> Iterator[str]:
 def _format_navigation(pages: Mapping[str, str]) -> dict[str, str]:
     """Return the `toctree` directives to append to each index.
 
-    Each heading of the main index becomes a group in the menu, with the pages that it links first.
+    Each subheading of the main index becomes a group in the menu, with the pages it links first.
+    The introduction, above the first subheading, adds nothing to the menu.
     """
     listed = {INDEX}
     navigation = {INDEX: ""}
-    for section in re.split(r"(?m)^#+ ", pages[INDEX])[1:]:
+    for section in re.split(r"(?m)^##+ ", pages[INDEX])[1:]:
         linked = dict.fromkeys(_list_linked_pages(INDEX, section))
         if new := [page for page in linked if page not in listed]:
             navigation[INDEX] += _format_toctree(new, caption=section.partition("\n")[0])
             listed.update(new)
     for index in _SUB_INDEXES:
-        navigation[index] = _format_toctree(_list_pages_below(index, pages))
+        navigation[index] = _format_toctree(list_pages_below(index, pages))
     return navigation
 
 
-def _list_pages_below(index: str, pages: Mapping[str, str]) -> list[str]:
+def list_pages_below(index: str, pages: Mapping[str, str]) -> list[str]:
     """Return the pages that `index` links in its own folder, in the order of their last links.
 
-    An index may recommend a page before its complete list begins.
+    An index may recommend a page before its complete list begins. The folder of `a/README.md` is
+    `a`, and so is that of `a.md`.
     """
+    folder = index.removesuffix(".md").removesuffix("/README")
     linked = list(_list_linked_pages(index, pages[index]))
     ordered = reversed(dict.fromkeys(reversed(linked)))
-    return [page for page in ordered if page.startswith(f"{posixpath.dirname(index)}/")]
+    return [page for page in ordered if page.startswith(f"{folder}/")]
 
 
 def _format_toctree(pages: list[str], caption: str = "") -> str:
@@ -85,7 +89,7 @@ def _format_toctree(pages: list[str], caption: str = "") -> str:
 
 def _add_printable_workbooks(pages: Mapping[str, str], *, has_solutions: bool) -> dict[str, str]:
     """Return pages that each hold all exercises, and the workbook's index with links to them."""
-    exercises = "\n".join(pages[page] for page in _list_pages_below(_WORKBOOK, pages))
+    exercises = "\n".join(pages[page] for page in list_pages_below(_WORKBOOK, pages))
     demoted = re.sub(rf"(?ms)({_FENCE})|^#", lambda match: match[1] or "##", exercises)
     variants = {"without solutions": remove_solutions(demoted)}
     if has_solutions:
