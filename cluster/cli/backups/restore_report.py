@@ -41,7 +41,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
         say(f"the new unlock key is in {args.new_unlock_key_file}: {advice}")
     say("the root key is new, and no other unlock keys or recovery keys are valid now")
     warn(
-        "the commands below may include nodes, operators and keys that were removed after the "
+        "the printed commands may include nodes, operators and keys that were removed after the "
         "backup. Do not admit those, and evict compromised nodes again. Before you admit nodes, "
         "repeat any later --reserve and --confine; see docs/how-to/backup.md#restore"
     )

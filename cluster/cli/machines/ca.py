@@ -91,7 +91,13 @@ def add_commands(parser: Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rows = connect(args).send(api.list_authorities())["authorities"]
-    layouts.print_rows(args, rows, _COLUMNS, lambda row: row.get("id"))
+    layouts.print_rows(
+        args,
+        rows,
+        _COLUMNS,
+        lambda row: row.get("id"),
+        for_people=[("ID", lambda row: row.get("id"))],
+    )
 
 
 def _update(args: Namespace) -> None:

@@ -23,8 +23,9 @@ def remove(args: Namespace) -> int:
     name = response["name"]
     is_gone = not args.detach and _wait_until_removed(connection, response["id"], args.timeout)
     output.warn(
-        f"the disk of {name} still has the store, which its unlock keys decrypt; erase it once "
-        "the manager is removed, see docs/how-to/managers.md#replace-a-manager"
+        f"the disk of {name} still has the store, which its unlock keys decrypt; erase it "
+        f"{'now' if is_gone else 'once the manager is removed'}, "
+        "see docs/how-to/managers.md#replace-a-manager"
     )
     if args.detach:
         output.print_result(

@@ -113,7 +113,8 @@ def warn_of_owed(
     secret. The third party of such a hook still accepts its last password.
     """
     if owed:
-        warn(f"version {cell(owed)} must still be revoked; {_advise_inspect(args)}")
+        versions = f"version{'s' if owed[1:] else ''} {', '.join(map(str, owed))}"
+        warn(f"{versions} must still be revoked; {_advise_inspect(args)}")
     if former_hooks:
         warn(
             f"rotations no longer call hook {cell(former_hooks)}: its third party gets no new "

@@ -264,10 +264,8 @@ def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | Non
     """Warn that `secret update` stores no new value, unlike `update` in other tools."""
     rotate = f"strongroom secret rotate {args.name}"
     if schedule is None:
-        output.warn(
-            f"`secret update` changes no value; for a new one, use `{rotate}`, with --generate if "
-            "the secret has a hook"
-        )
+        with_hook = "" if args.no_hook else ", with --generate if the secret has a hook"
+        output.warn(f"`secret update` changes no value; for a new one, use `{rotate}`{with_hook}")
         return
     when = "when a node that had it is evicted"
     if schedule["next_at"]:

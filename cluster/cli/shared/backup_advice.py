@@ -24,14 +24,11 @@ def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool
     ]
     if scheduled:
         warn(
-            f"{due}, because earlier ones have the old keys; the schedule of "
+            f"{due}, because no backup has the new keys; the schedule of "
             f"{', '.join(scheduled)} creates it: see `strongroom status`"
         )
     else:
-        warn(
-            f"{due}, because earlier ones have the old keys: run `strongroom backup create "
-            "DIRECTORY`"
-        )
+        warn(f"{due}, because no backup has the new keys: run `strongroom backup create DIRECTORY`")
 
 
 def fetch_ready_managers(connection: Connection) -> list[api.Manager]:

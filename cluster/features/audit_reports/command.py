@@ -296,7 +296,7 @@ def _query(args: Namespace) -> None:
         if number == args.limit:
             break
     if not number:
-        warn("no entry matches; `strongroom audit tail` shows how they are written")
+        warn("no entry matches; for examples of callers and actions, see `strongroom audit tail`")
 
 
 def _print_legend(args: Namespace) -> None:

@@ -34,7 +34,6 @@ _ADVICE: Final = {
     r"the value ends with a newline": (
         "if that is a mistake, open the secret and rotate it to the value without the newline"
     ),
-    r"version \d+ is in its overlap": 'evict the node again, and choose "Rotate them"',
 }
 """The advice that replaces a message's own, by the start of its first clause, which is stable."""
 _NOTES: Final = r"( \((?:request |an earlier attempt ).*\))?"
@@ -44,6 +43,7 @@ _PHRASES: Final = {
     r"--label ([^\s`]+)(?!.*`)": r"the label `\1`",
     r"use --generate password, and a config with --template": "choose Password, and use a template",
     r"`--secret (source=\S+)`": r"`strongroom service update SERVICE --secret-add \1`",
+    r"repeat with --rotate": 'evict the node again, and choose "Rotate them"',
     r"repeat this command": "send the form again",
 }
 

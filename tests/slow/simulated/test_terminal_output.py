@@ -221,6 +221,7 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
         ("team inspect", r"^grants: +team=shop:control, tier=web:use$"),
         ("audit query", r" manager/m1 "),
         ("audit verify", r"^verdict +OK, "),
+        ("ca ls", r"\AROLE .* ID$"),
         ("events", r"secret db updated by operator/admin: version from 2 to 1"),
         ("secret where", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
         ("node exposure", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
