@@ -15,6 +15,7 @@ from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.task import Task
 from tests.harness.documentation.pages import make_anchor
 from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises
+from tests.harness.training.walkthroughs import parse_solution
 from tools.site.sources import SOLUTION
 
 _NOTICE = "<!-- `make docs` writes this page from lab/tasks; do not edit it. -->"
@@ -64,7 +65,7 @@ def exercise_page(task: Task) -> str:
         *_format_steps(task),
         "## Help",
         *_format_hints(task),
-        _fold(SOLUTION, "Solution", f"```sh\n{task.solution.rstrip()}\n```"),
+        _fold(SOLUTION, "Solution", *_format_solution(task)),
         _fold(SOLUTION, "Debrief", *_format_debrief(task)),
     )
 
@@ -105,6 +106,14 @@ def _format_hints(task: Task) -> Iterator[str]:
     for number, (step, hint) in enumerate(task.hints, 1):
         summary = f"Hint {number}" + (f", for step {step}" if len(task.steps) > 1 else "")
         yield _fold("<details>", summary, _format_paragraph(hint))
+
+
+def _format_solution(task: Task) -> Iterator[str]:
+    yield "Only the output that matters is shown, and `...` stands for text left out."
+    for step in parse_solution(task.solution):
+        yield _format_paragraph(step.reason)
+        lines = [line for command, shown in step.commands for line in (f"$ {command}", *shown)]
+        yield "\n".join(["```console", *lines, "```"])
 
 
 def _format_debrief(task: Task) -> Iterator[str]:

@@ -39,9 +39,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom secret rollback twitter-credential
-""",
     lesson="""The previous version is retained for this purpose. With a health check and an update
     policy, the cluster tries a new value on one node first and rolls it back automatically if it
     fails. With root, `strongroom lab --scenario bad-rotation` shows that.""",

@@ -178,17 +178,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-git -C shop log --patch --all > history
-third-party list | while read -r number beginning _
-do
-    if grep -qF -e "$beginning" history; then third-party revoke "$number"; fi
-done
-echo api.key > shop/.gitignore
-rm shop/api.key
-third-party issue shop/api.key
-shop restart
-""",
     lesson="""A secret that was pushed is public for good: deleting the file, rewriting the history
     and making the repository private do not reach the clones. Revoke it where it was issued, and
     at once if a thief is using it. Search all branches, and keep the next key out of the

@@ -94,13 +94,6 @@ TASK = Task(
             hints=(shop.REVOKE_HINT,),
         ),
     ),
-    solution="""\
-sed -i 's/^export API_KEY=.*/export API_KEY_FILE=api.key/' shop/start.sh
-rm shop/api.key
-third-party issue shop/api.key
-shop restart
-third-party revoke
-""",
     lesson="""Every child process inherits the environment, and crash reports, `docker inspect` and
     /proc show it, even after the program has unset the variable. Pass the name of a file instead. A
     file has permissions, and is read only by a program that asks for it.""",

@@ -132,13 +132,6 @@ TASK = Task(
             hints=(shop.REVOKE_HINT,),
         ),
     ),
-    solution="""\
-sed -i -e 's/, request %s", item, headers/", item/' -e '/log.debug/d' shop/shop.py
-rm shop/api.key
-third-party issue shop/api.key
-shop restart
-third-party revoke
-""",
     lesson="""Logs are copied to more people and stored for longer than any secret should be. Never
     log whole requests, headers or settings, and look at the error paths too. Cleaning the log does
     not reach its copies, so revoke the key. Close the leak before you deploy the new one.""",

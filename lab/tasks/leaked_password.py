@@ -159,11 +159,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-grep -oh 'DB_PASSWORD=[^"]*' docker/containers/*/config.v2.json | cut -d= -f2- > found
-cat docker/overlay2/*/diff/app/registry.token >> found
-cat shop/smtp.txt >> found
-""",
     lesson="""Environment variables, files in an image and files on the host are all stored in clear
     text. Anyone who has the disk, a backup or access to Docker can read them. Deleting a file in a
     later layer hides it, but does not remove it from the disk.""",

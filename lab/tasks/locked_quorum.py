@@ -68,11 +68,6 @@ TASK = Task(
             hints=("`strongroom manager --help`: a lost manager can be removed.",),
         ),
     ),
-    solution="""\
-strongroom unlock --detach --admin-socket $LAB/m1/admin.sock --unlock-key-file unlock.key
-strongroom unlock --admin-socket $LAB/m2/admin.sock --unlock-key-file unlock.key
-strongroom manager rm m3
-""",
     lesson="""One unlocked manager of three acknowledges no writes, because the other two might have
     agreed on something else. Two managers are a majority, but tolerate no failure, so add a third
     one soon.""",

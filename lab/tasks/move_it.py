@@ -128,11 +128,6 @@ TASK = Task(
             hints=("The file `shop/.env` still has the password after an import.",),
         ),
     ),
-    solution="""\
-strongroom secret import shop/.env
-strongroom service create shop --secret shop-password
-rm shop/.env
-""",
     lesson="""The value is now encrypted in the managers' store, and is a file in memory on the
     service's node. To list the service's files: `strongroom-agent exec --service shop -- sh -c
     'ls ${STRONGROOM_DEV_SECRETS:-/run/secrets}'`.""",

@@ -85,12 +85,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-third-party revoke 1
-rm jobs/.report/token
-third-party issue jobs/.report/token
-bash jobs/nightly.sh
-""",
     lesson="""A new key takes nothing away from a thief. A rotation ends when the old key is
     refused, so test that. While a thief is using a key, revoke it at once and accept the outage.
     That outage is short if you know who has which key, and each program has its own.""",

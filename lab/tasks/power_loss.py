@@ -51,10 +51,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom status --admin-socket $LAB/m1/admin.sock
-strongroom unlock --admin-socket $LAB/m1/admin.sock --unlock-key-file safe/envelope-2
-""",
     lesson="""A manager's disk cannot be decrypted without the unlock key, so a stolen disk is
     useless, provided that the key was never written to it: a deleted file stays readable. In
     return, a person or another machine must supply the key after each start. The nodes kept

@@ -72,15 +72,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom backup verify monday.backup --unlock-key-file unlock.key
-strongroom backup restore monday.backup --engine $LAB_ENGINE --unlock-key-file unlock.key \\
-    --context lab --admin-socket $LAB/m1/admin.sock
-for node in $(strongroom node ls -q)
-do
-    until strongroom node admit $node; do sleep 1; done
-done
-""",
     lesson="""Verify backups before you need them. A backup also contains nodes that were evicted
     after it was created, which is why an operator must admit each node again.""",
     set_up=_set_up,

@@ -84,12 +84,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-third-party issue new
-strongroom secret rotate twitter-credential new
-third-party revoke
-rm new
-""",
     lesson="""Issue, distribute, revoke: in this order, twitter always has a valid credential.
     Revoke first only if a thief is using the old one. Nobody logged in to a node, and nothing was
     restarted. With a hook, the cluster does all three steps automatically: `strongroom lab

@@ -98,17 +98,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom node evict node2 --rotate
-third-party issue new
-third-party revoke
-strongroom secret rotate twitter-credential new
-strongroom service update twitter --constraint node.labels.side==left
-for secret in $(strongroom secret ls 2>&1 | sed -n 's/.*: secret \\(.*\\) must be rotated.*/\\1/p')
-do
-    head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate "$secret"
-done
-""",
     lesson="""Eviction stops future deliveries, so evict before you rotate. The delivery receipts
     show which secrets must be rotated. A stolen credential works until the third party revokes it:
     do that early, even if a service then fails for a while.""",

@@ -114,10 +114,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom audit verify || true
-strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 | sort -u > found
-""",
     lesson="""Each record's encryption covers its key and version, and the audit log is a hash
     chain, so changing, moving or replaying a record is detected. Without the keys, an attacker can
     only destroy a record. The manager refuses every request that needs the damaged record, because

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from pathlib import Path
 from typing import Any
 
 from strongroom.lab.runtime.stage import Lab
@@ -65,8 +66,6 @@ class Task:
     text: str
     """The exercise's introduction, which describes the starting situation and the goal."""
     steps: tuple[Step, ...]
-    solution: str
-    """The shell commands that solve the exercise. A test runs them."""
     lesson: str
     """A summary of what the exercise teaches, shown after success and with the solution."""
     set_up: Callable[[Lab], Facts]
@@ -83,6 +82,14 @@ class Task:
     """The programs that must be installed for this exercise."""
     needs_lab_extra: bool = False
     """Whether the package must be installed with its extra `lab`, which has the secret scanner."""
+
+    @property
+    def solution(self) -> str:
+        """The shell script that solves the exercise, with reasons and output as comments.
+
+        docs/design/lab.md#solutions describes its format.
+        """
+        return (Path(__file__).parent / "solutions" / f"{self.name}.sh").read_text()
 
     @property
     def hints(self) -> list[tuple[int, str]]:

@@ -59,10 +59,6 @@ TASK = Task(
             hints=("Red has already read the password, so the password needs a new value.",),
         ),
     ),
-    solution="""\
-strongroom service update red --secret-rm blue-password
-head -c 24 /dev/urandom | base64 -w0 | strongroom secret rotate blue-password
-""",
     lesson="""Red did not have to break in, because it was given the wrong secret. Remove the access
     first and rotate second, so that red is not sent the new value. Labels limit which operators may
     give a secret to a service. With root, `strongroom lab --scenario two-teams` shows that.""",

@@ -90,8 +90,10 @@ def solution(layout: Layout) -> int:
     task = task_named(Memory.load(layout).task)
     if not learner.take_solution(layout):
         raise LabError("the trainer has turned solutions off; type `hint`, or ask the trainer")
-    sys.stdout.write(f"{task.solution}\n")
-    Narrator().say(task.lesson)
+    narrator = Narrator()
+    narrator.comment("`#>` marks the output that matters, and `...` stands for text left out.")
+    sys.stdout.write(f"\n{task.solution}\n")
+    narrator.comment(task.lesson)
     return 0
 
 

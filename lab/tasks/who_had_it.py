@@ -58,10 +58,6 @@ TASK = Task(
             ),
         ),
     ),
-    solution="""\
-strongroom node exposure node2
-strongroom node exposure node2 --format json | grep '"secret":' | cut -d'"' -f4 > found
-""",
     lesson="""The list is complete, because a receipt is recorded before the value is sent. It
     includes the secrets of removed services. `strongroom secret where NAME` does the reverse: it
     lists the nodes that had a secret.""",

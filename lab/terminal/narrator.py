@@ -175,6 +175,11 @@ class Narrator:
         for line in _wrap(adapt_commands(" ".join(text.split())), self._width):
             self._detail(line)
 
+    def comment(self, text: str) -> None:
+        """Print a paragraph as a shell comment, so that the output can be run as a script."""
+        for line in _wrap(adapt_commands(" ".join(text.split())), self._width - len("# ")):
+            self._line(f"# {line}")
+
     def emphasise(self, text: str) -> None:
         """Print a sentence in bold."""
         for line in _wrap(" ".join(text.split()), self._width):

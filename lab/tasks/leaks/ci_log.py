@@ -65,12 +65,6 @@ TASK = Task(
         leak.RENEW_STEP,
         leak.REVOKE_STEP,
     ),
-    solution=f"""\
-sed -n 's/^CI_LOGIN=//p' leaked/ci.log | base64 -d | cut -d: -f2 > found
-refund found
-{leak.REVOKE}
-sed -i -e '/^set -x/d' -e '/^env /d' shop/pipeline.sh
-{leak.RENEW}""",
     lesson="""The runner masked the value that it knew, and the pipeline printed another form of it:
     once in a trace, and once in a list of variables. A mask hides only the form that you register,
     so it is safer to print nothing that is derived from a secret.""",

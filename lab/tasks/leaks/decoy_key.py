@@ -130,15 +130,6 @@ TASK = Task(
         leak.RENEW_STEP,
         leak.REVOKE_STEP,
     ),
-    solution=f"""\
-sed -n '/Thursday/,/Friday/s/^API_KEY=//p' leaked/forum.txt > found
-refund found
-{leak.REVOKE}
-for partner in billing shipping support; do decoy new $partner >> shop/$partner.env; done
-deploy
-breached=$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1)
-sed -i '/^API_KEY=/d' shop/$breached.env
-{leak.RENEW}""",
     lesson="""A shared key cannot tell you who lost it, and its replacement leaks the same way. A
     decoy grants nothing and has no honest user, so one attempt shows which copy was read. At work,
     give each partner a real key of its own too: then you can revoke one without the others.""",

@@ -74,13 +74,6 @@ TASK = Task(
         leak.RENEW_STEP,
         leak.REVOKE_STEP,
     ),
-    solution=f"""\
-sed -n 's|^PAYMENTS_URL = http://shop:\\(.*\\)@.*|\\1|p' leaked/mistyped-order.txt > found
-refund found
-{leak.REVOKE}
-sed -i -e 's/^DEBUG = True/DEBUG = False/' -e 's/{{PAYMENTS_URL}}/{{url.hostname}}/' shop/server.py
-sed -i 's/went wrong: {{error}}/went wrong./' shop/server.py
-{leak.RENEW}""",
     lesson="""The debug page hid settings by their names, and a URL did not look like a secret. With
     debugging off, an exception still carried the string to a page and to the log. Treat a
     connection string as a password, and test what your program says when it fails.""",

@@ -94,18 +94,6 @@ TASK = Task(
         leak.RENEW_STEP,
         leak.REVOKE_STEP,
     ),
-    solution=f"""\
-{_SCAN}
-grep -rhoE '[A-Za-z0-9+/]{{54}}==' leaked | while read -r encoded
-do
-    echo "$encoded" | base64 -d; echo
-done > found
-refund found
-{leak.REVOKE}
-rm -f shop/secret.yaml
-sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
-echo '              envFrom: [secretRef: {{name: payments}}]' >> shop/cronjob.yaml
-{leak.RENEW}""",
     lesson="""Anybody can decode the base64 in a manifest. The scanner reported the key in the
     Secret, and missed the same kind of key in the middle of a command. A finding is evidence of a
     leak, but an empty report is no evidence that there is none.""",

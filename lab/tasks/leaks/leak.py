@@ -48,18 +48,6 @@ _WHEN_TO_REVOKE = """The thief can take refunds, so you may revoke the leaked ke
 the outage. Close the leak before you store a new key: `check` deploys too."""
 _WHERE_TO_LOOK = """`check` names each file that shows a key. If you have put a key into `shop/`
 yourself, move it out. Otherwise, close the original leak."""
-REVOKE = """\
-third-party list | while read -r number beginning _
-do
-    if grep -q "^$beginning" found; then third-party revoke "$number"; fi
-done"""
-RENEW = """\
-third-party issue replacement.key
-set-key replacement.key
-rm replacement.key
-deploy
-"""
-"""The shell commands that deploy a new API key, at the end of each leak exercise's solution."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,12 +130,6 @@ TASK = Task(
         leak.RENEW_STEP,
         leak.REVOKE_STEP,
     ),
-    solution=f"""\
-grep apiKey leaked/app.min.js.map | grep -oE '[A-Za-z0-9_-]{{40}}' > found
-refund found
-{leak.REVOKE}
-sed -i -e '/apiKey/d' -e 's|$API_URL/payments|/api/pay|' shop/settings.json
-{leak.RENEW}""",
     lesson="""The source map made the key easy to read, but the bundle had it too. Whatever a
     browser can use, its user can read. Keep the key on a server, which decides what a visitor may
     do with it: pay, but not refund.""",

@@ -14,6 +14,5 @@ def extract_words(text: str) -> str:
 def list_spoilers(task: Task) -> list[str]:
     """Return the texts that give away a lab exercise: its solution, lesson and debriefing."""
     debrief = load_debrief(task.name)
-    return [
-        extract_words(text) for text in (task.solution, task.lesson, *debrief.sections.values())
-    ]
+    steps = task.solution.split("\n\n")
+    return [extract_words(text) for text in (*steps, task.lesson, *debrief.sections.values())]

@@ -6,6 +6,8 @@ SOLVED = "Solved: "
 NEW_KEY = "rm -f new.key; third-party issue new.key; set-key new.key"
 REVOKE_OTHERS = """third-party list | grep -w valid | while read -r number beginning _
     do grep -q "^$beginning" new.key accounting/api.key || third-party revoke $number; done"""
+REVOKE_FOUND = """third-party list | while read -r number beginning _
+    do if grep -q "^$beginning" found; then third-party revoke $number; fi; done"""
 ROTATE = f"{NEW_KEY}; {REVOKE_OTHERS}"
 KEPT = "a stranger has kept the key"
 HAS_LEAKED = "the key in the secret store has leaked"

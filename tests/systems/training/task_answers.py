@@ -44,6 +44,14 @@ def build_walk(task: str, *answers: tuple[str, str], variants: int = 1, name: st
     return Walk(task, answers, variants, name)
 
 
+def solve_after_attempts(task: str) -> str:
+    """Return the solution, and then revoke the keys of earlier attempts, as its comment says.
+
+    As in a student's shell, a search for evidence that is already gone does not end the script.
+    """
+    return f"set +e\n{task_named(task).solution}third-party revoke"
+
+
 WALKS = (
     build_walk(
         "leaked-password",
@@ -126,7 +134,7 @@ WALKS = (
             cp clean shop/start.sh; shop restart; rm sent-to-vendor.txt""",
             f"the vendor {KEPT}",
         ),
-        (SOLUTION, SOLVED),
+        (solve_after_attempts("in-the-environment"), SOLVED),
     ),
     build_walk(
         "in-the-environment",
@@ -137,7 +145,7 @@ WALKS = (
             shop restart; rm sent-to-vendor.txt""",
             f"the vendor {KEPT}",
         ),
-        (SOLUTION, SOLVED),
+        (solve_after_attempts("in-the-environment"), SOLVED),
         name="wrong-order",
     ),
     build_walk(
@@ -192,7 +200,7 @@ WALKS = (
             cp clean shop/shop.py; shop restart; rm shop.log""",
             f"the log service {KEPT}",
         ),
-        (SOLUTION, SOLVED),
+        (solve_after_attempts("in-the-log"), SOLVED),
     ),
     build_walk(
         "never-revoked",
@@ -259,7 +267,7 @@ WALKS = (
             "still accepts the old credential",
         ),
         (f"third-party revoke; {LEND_TO_BLUE.format('twitter-credential')}", f"blue {KEPT}"),
-        (SOLUTION, SOLVED),
+        (solve_after_attempts("rotate"), SOLVED),
     ),
     build_walk(
         "rotate",
@@ -275,7 +283,7 @@ WALKS = (
             "twitter was without a credential",
         ),
         ("rm new", "twitter was without a credential"),
-        (SOLUTION, SOLVED),
+        (solve_after_attempts("rotate"), SOLVED),
         name="outage",
     ),
     build_walk(
@@ -359,7 +367,8 @@ WALKS = (
             {NEW_VALUE} > password; strongroom secret rotate red-password password
             base64 password | strongroom secret create copy
             strongroom service update twitter --secret-add copy
-            {task_named("stolen-node").solution.replace("party revoke", "party revoke 1")}""",
+            {task_named("stolen-node").solution}
+            strongroom secret rotate copy --generate password""",
             f"node2 {KEPT}",
         ),
         ("third-party revoke", "node2 knows a password that red uses"),
@@ -428,6 +437,9 @@ WALKS = (
         ),
         ("strongroom manager rm m3", SOLVED),
     ),
+    build_walk("in-the-environment", (SOLUTION, SOLVED), name="solution"),
+    build_walk("in-the-log", (SOLUTION, SOLVED), name="solution"),
+    build_walk("rotate", (SOLUTION, SOLVED), name="solution"),
     build_walk("locked-quorum", (SOLUTION, SOLVED), name="solution"),
     *(
         build_walk(task, *answers, (SOLUTION, SOLVED))

@@ -1,9 +1,13 @@
 """Each lab exercise starts unsolved, and its reference solution solves it."""
 
+import os
+import re
 import signal
 import subprocess
 import sys
+import termios
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -27,6 +31,7 @@ from tests.harness.training.lab_place import (
     create_lab_sandbox,
     run_to_completion,
 )
+from tests.harness.training.walkthroughs import find_missing_line, parse_solution
 from tests.systems.training import leak_answers
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
@@ -75,44 +80,60 @@ def run_task(command: list[str], script: str) -> "subprocess.CompletedProcess[st
     )
 
 
-def group_tasks_by_cluster() -> list[list[Task]]:
-    """Group the training exercises by the names of the managers that they need, so that each group
-    can share one cluster. Exercises that need no cluster are left out.
-    """
-    clusters: dict[tuple[str, ...], list[Task]] = {}
-    for task in TASKS:
-        if task.managers:
-            clusters.setdefault(task.managers, []).append(task)
-    return list(clusters.values())
+def type_at_terminal(lab: Lab, command: str) -> str:
+    """Run a student's command on a terminal, assert that it succeeds, and return its output."""
+    screen, device = os.openpty()
+    termios.tcsetwinsize(device, (24, 120))
+    with subprocess.Popen(
+        ["timeout", str(TIMEOUT_S), "bash", "-ec", command],
+        env=desk.environment(lab),
+        cwd=lab.layout.task,
+        stdin=device,
+        stdout=device,
+        stderr=device,
+    ) as shell:
+        os.close(device)
+        output = b""
+        with os.fdopen(screen, "rb", buffering=0) as reader, suppress(OSError):  # EIO at the end
+            while part := reader.read(4096):
+                output += part
+    assert shell.returncode == 0, (command, output)
+    return re.sub(r"\x1b\[[\d;]*[mJK]", "", output.decode())
 
 
 @pytest.mark.needs_root
-@pytest.mark.parametrize(
-    "tasks", group_tasks_by_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers)
-)
+@pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
 @pytest.mark.usefixtures("signals")
-def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
-    place: LabSandbox, tasks: list[Task]
-):
-    with lab_up(
-        place.layout, Narrator(), choose_storage("etcd", REPOSITORY), tasks[-1].managers
-    ) as lab:
-        desk.set_stage(lab, tasks[-1])
-        for task in tasks:
-            desk.set_up(lab, task, student=None)
-            before = run_as_learner(lab, "check")
-            assert before.returncode == UNSOLVED, before
-            assert "does not respond" not in before.stdout, task.name
-            solution = run_as_learner(lab, task.solution)
-            assert solution.returncode == 0, (task.name, solution)
-            after = run_as_learner(lab, "check")
-            assert after.returncode == SOLVED, (task.name, solution, after)
-            if task.name == "move-it":  # twitter is on the second node
-                inside = run_as_learner(
-                    lab, "strongroom-agent exec --service twitter -- ls /run/secrets"
-                )
-                assert inside.stdout == "api-credential\n", inside
+def test_solution_solves_its_exercise_and_prints_the_output_that_it_shows(place, task: Task):
+    storage = choose_storage("etcd", REPOSITORY)
+    with lab_up(place.layout, Narrator(), storage, task.managers) as lab:
+        desk.set_stage(lab, task)
+        desk.set_up(lab, task, student=None)
+        before = run_as_learner(lab, "check")
+        assert before.returncode == UNSOLVED, before
+        assert "does not respond" not in before.stdout
+        missing = []
+        for step in parse_solution(task.solution):
+            for command, shown in step.commands:
+                output = type_at_terminal(lab, command)
+                sys.stdout.write(f"$ {command}\n{output}")  # for pytest's report of a failure
+                if line := find_missing_line(shown, output):
+                    missing.append(line)
+        after = run_as_learner(lab, "check")
+        assert after.returncode == SOLVED, after
+        assert missing == []
+        if task.name == "move-it":  # twitter is on the second node
+            inside = run_as_learner(
+                lab, "strongroom-agent exec --service twitter -- ls /run/secrets"
+            )
+            assert inside.stdout == "api-credential\n", inside
     assert place.find_leftovers() == []
+
+
+def test_all_that_the_solution_command_prints_runs_as_a_script(place: LabSandbox) -> None:
+    done = run_task(place.command("task", TASKS[0].name), "solution | bash -e; echo code $?")
+    assert "\ncode 0\n" in done.stdout, done
+    assert done.returncode == SOLVED, done
 
 
 @pytest.mark.needs_root
@@ -195,13 +216,13 @@ def test_exercise_accepts_steps_that_are_done_out_of_order(place: LabSandbox) ->
     no failure is recorded. Hints also skip the completed steps, even if the student has not yet had
     them graded with `check`.
     """
-    steal = leak_answers.steal_key("ci-log")
+    steal, revoke = leak_answers.steal_key("ci-log"), leak_answers.REVOKE_FOUND
     steps = {
         f"{steal}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
-        f"{leak.REVOKE}; check": "Correct: step 5 of 5, revoke what has leaked. Next is step 3",
+        f"{revoke}; check": "Correct: step 5 of 5, revoke what has leaked. Next is step 3",
         f"{leak_answers.QUIET_PIPELINE}; check": "Correct: step 3 of 5, close the leak. Next is",
         "grep -o '.failed_checks.: [0-9]*' $LAB/private/task.json": '"failed_checks": 0',
-        leak.RENEW.strip(): "Deployed.",
+        f"{leak_answers.NEW_KEY}; deploy": "Deployed.",
     }
     done = run_task(
         place.command("task", "ci-log"), "".join(f"{step}; echo ===\n" for step in steps)

@@ -22,7 +22,7 @@ each_exercise = pytest.mark.parametrize("task", TASKS, ids=lambda task: task.nam
 @each_exercise
 def test_page_shows_exercise_and_collapses_hints_and_solution(task) -> None:
     page = exercise_page(task)
-    shown, _, folded = map(extract_words, page.partition("<details"))
+    shown, _, folded = map(extract_words, page.replace("```console", "").partition("<details"))
     debrief = load_debrief(task.name)
     steps = [text for step in task.steps for text in (step.goal, step.text)]
     for text in (task.title, task.text, task.idea, f"{task.minutes} minutes", *steps):
@@ -35,7 +35,7 @@ def test_page_shows_exercise_and_collapses_hints_and_solution(task) -> None:
 
 @each_exercise
 def test_workbook_page_built_without_solutions_still_has_hints(task) -> None:
-    page = extract_words(remove_solutions(exercise_page(task)))
+    page = extract_words(remove_solutions(exercise_page(task)).replace("```console", ""))
     assert [text for text in list_spoilers(task) if text in page] == []
     assert all(extract_words(hint) in page for _, hint in task.hints)
 
