@@ -65,7 +65,7 @@ nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
 nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
-BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = (
+BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, START_BOARD, RUN_LESSON, COMPOSE_LESSON, _ = (
     read_page_commands("teach-a-class")
 )
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")

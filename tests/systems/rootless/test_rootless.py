@@ -22,7 +22,7 @@ README = (ROOT / "README.md").read_text()
 DEMO, LAB = re.findall(r"(?m)^docker compose run .*$", README)
 (ANY_ENGINE,) = re.findall(r"With rootless Docker.*? run `(.*?)`", README)
 (SMALL_CLUSTER,) = re.findall(r"(?m)^packaging/small-cluster/small-cluster start .*$", README)
-*_, BOARD, _, LESSON = read_page_commands("teach-a-class")
+*_, BOARD, _, LESSON, _ = read_page_commands("teach-a-class")
 SMALL_SETTINGS = "docs/examples/compose/.env"
 WITHOUT_INFO = '[ "$1" = info ] || exec /usr/bin/docker "$@"'
 SWAPS = "Filename Type Size Used Priority\n/swapfile file 2097148 0 -2\n"
