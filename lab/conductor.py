@@ -13,7 +13,7 @@ import os
 import shlex
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FrameType
@@ -21,17 +21,18 @@ from typing import NoReturn
 
 from strongroom.cluster.client.lab_container import format_docker_exec
 from strongroom.cluster.client.output import ExitCode
+from strongroom.lab.advice import advise
 from strongroom.lab.machine import ports
 from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
-from strongroom.lab.machine.installation import find_manual_page, format_command, is_started_by_make
+from strongroom.lab.machine.installation import find_manual_page, is_started_by_make
 from strongroom.lab.machine.layout import Layout
 from strongroom.lab.machine.processes import Processes
 from strongroom.lab.predictions import Predictions
 from strongroom.lab.runtime import cleanup, page, stage
 from strongroom.lab.runtime.stage import Lab, Step
 from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS, Storage
-from strongroom.lab.scenarios import TOUR, Scenario
-from strongroom.lab.terminal.narrator import Narrator
+from strongroom.lab.scenarios import Scenario
+from strongroom.lab.terminal.narrator import Narrator, Observation, Verdict
 from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 CONTEXT = "lab"
@@ -66,8 +67,15 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
     if scenario.needs_etcd and storage.engine == "sqlite":
         narrator.say(f"The scenario {scenario.name} cannot run on SQLite.")
         for step in scenario.steps:
+            narrator.output(" ")
             narrator.not_shown(step.title, NEEDS_THREE_MANAGERS)
+            narrator.say(step.text)
+            narrator.say(f"Expected result: {step.expected}")
+        narrator.output(" ")
         narrator.say(f"To run it, {storage.why_sqlite}.")
+        narrator.say(
+            f"On this machine, {advise([NEEDS_THREE_MANAGERS], storage, scenario.arguments)}."
+        )
         return _conclude(narrator)
     try:
         story = (storage, scenario.managers, scenario.init_options)
@@ -76,8 +84,9 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
         return INTERRUPTED
-    if narrator.exit_code == NOT_SHOWN and lab.capabilities.means is not Means.KERNEL:
-        narrator.say(_advise_more_rights(scenario))
+    if narrator.exit_code == NOT_SHOWN:
+        reasons = _list_reasons(narrator.observations)
+        narrator.say(f"To see everything, {advise(reasons, storage, scenario.arguments)}.")
     return _conclude(narrator)
 
 
@@ -87,11 +96,9 @@ def _conclude(narrator: Narrator) -> int:
     return explain_exit_code(narrator, narrator.exit_code)
 
 
-def _advise_more_rights(scenario: Scenario) -> str:
-    if os.geteuid() == 0:  # in a container, where sudo adds nothing
-        return "To see isolation too, run `docker compose run --build --rm lab` on the host."
-    arguments = "" if scenario is TOUR else f"--scenario {scenario.name}"
-    return f"To see isolation too, run `{format_command(arguments, as_root=True)}`."
+def _list_reasons(observations: Sequence[Observation]) -> set[str]:
+    """Return the reasons why checks were not shown."""
+    return {check.seen for check in observations if check.verdict is Verdict.NOT_SHOWN}
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
@@ -181,6 +188,10 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         _introduce_tour(lab, scenario)
     else:
         _introduce(lab, scenario)
+    if options.verbose and lab.capabilities.refusal:
+        lab.narrator.say(
+            f"The attempt to mount and to change uids said: {lab.capabilities.refusal}"
+        )
     _run_steps(lab, scenario, predictions, condensed=condensed, shows=options.shows)
     if condensed:
         try:
@@ -189,8 +200,6 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
     predictions.show_score()
-    if any(observation.seen == NEEDS_THREE_MANAGERS for observation in lab.narrator.observations):
-        lab.narrator.say(f"To see what needs three managers, {lab.storage.why_sqlite}.")
     if scenario.next_task:
         lab.narrator.say(
             f"""Next, solve the first exercise. When this lab has ended, run
@@ -207,7 +216,7 @@ def _run_steps(
         text = step.choose_text(lab.capabilities, lab.storage)
         lab.narrator.step(f"{number:<2} {step.title}", text)
         try:
-            _run_step(lab, step, predictions, condensed=condensed)
+            _run_step(lab, scenario, step, predictions, condensed=condensed)
             if shows:
                 page.show(lab)
         except LabError as error:
@@ -218,7 +227,9 @@ def _run_steps(
             cleanup.return_to_user(lab.layout)
 
 
-def _run_step(lab: Lab, step: Step, predictions: Predictions, *, condensed: bool) -> None:
+def _run_step(
+    lab: Lab, scenario: Scenario, step: Step, predictions: Predictions, *, condensed: bool
+) -> None:
     if step.question:
         predictions.ask(step.question, can_be_shown=step.question.can_be_shown(lab))
     earlier = len(lab.narrator.observations)
@@ -227,9 +238,13 @@ def _run_step(lab: Lab, step: Step, predictions: Predictions, *, condensed: bool
         step.run(lab)
     if step.question:
         predictions.answer(step.question, lab.narrator.observations[earlier:])
+    if reasons := _list_reasons(lab.narrator.observations[earlier:]):
+        if step.expected:
+            lab.narrator.say(f"Expected result: {step.expected}")
+        lab.narrator.say(f"To see it later, {advise(reasons, lab.storage, scenario.arguments)}.")
     if sequel := step.sequel:
         lab.narrator.continue_step(sequel.title, sequel.choose_text(lab.capabilities, lab.storage))
-        _run_step(lab, sequel, predictions, condensed=condensed)
+        _run_step(lab, scenario, sequel, predictions, condensed=condensed)
 
 
 def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
@@ -272,10 +287,11 @@ def _print_limits(lab: Lab, scenario: Scenario) -> None:
             as NOT SHOWN. To see it, {lab.storage.why_sqlite}."""
         )
     if lab.capabilities.means is not Means.KERNEL:
+        remedy = advise([lab.capabilities.why_no_isolation], lab.storage, scenario.arguments)
         lab.narrator.say(
             f"""Without the right to mount, all services run as you and can read each other's files,
             and the unlock key and the example values are in {layout.runtime}, which may be on a
-            disk. Use example values only. {_advise_more_rights(scenario)}"""
+            disk. Use example values only. To see isolation too, {remedy}."""
         )
 
 

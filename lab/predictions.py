@@ -39,19 +39,20 @@ class Predictions:
             request = f"Type one letter ({'/'.join(by_letter)}). "
 
     def answer(self, question: Question, observations: Sequence[Observation]) -> None:
-        """Print the correct answer to `question`, if the step that just ran has proved it.
+        """Print the correct answer to `question`, with its idea and explanation.
 
-        `observations` are the results of the step's checks. If proof is missing, this method prints
-        "No answer" and the reason.
+        `observations` are the results of the step's checks. An answer that they do not prove is
+        marked as expected, and no guess is scored. If a check failed, there is no answer.
         """
         proven = {seen.check for seen in observations if seen.verdict is Verdict.OK}
         if any(seen.verdict is Verdict.DIFFERS for seen in observations):
             self._narrator.emphasise("No answer: the step did not go as it should.")
-        elif not proven.issuperset(question.evidence):
-            self._narrator.emphasise("No answer: this run could not show it.")
+            return
+        if not proven.issuperset(question.evidence):
+            self._narrator.emphasise(f"Expected answer, not shown in this run: {question.answer}.")
         else:
             self._narrator.emphasise(f"Answer: {question.answer}. {self._score_guess(question)}")
-            self._narrator.say(f"{_name_ideas(question.ideas)} {question.explanation}")
+        self._narrator.say(f"{_name_ideas(question.ideas)} {question.explanation}")
 
     def show_score(self) -> None:
         """Print how many of the learner's guesses were right."""

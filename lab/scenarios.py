@@ -59,6 +59,11 @@ class Scenario:
     next_task: str = ""
     """The exercise to suggest when the scenario ends."""
 
+    @property
+    def arguments(self) -> str:
+        """The arguments of `strongroom lab` that select this scenario."""
+        return "" if self is TOUR else f"--scenario {self.name}"
+
 
 TOUR = Scenario(
     name="tour",

@@ -19,6 +19,8 @@ SWAP_WARNING = """Swap is active, and a tmpfs cannot be kept out of it here: tha
 outside a rootless container. Keys and secrets may reach a disk, so use example values only."""
 NOT_ISOLATED = """In this run, services are not isolated: they all run as you, and can read each
 other's files."""
+NEEDS_MOUNTS = "no right to mount and to change uids"
+NEEDS_TMPFS = "this account may not mount a tmpfs, and can write to no existing one"
 _TIMEOUT_S = 20.0
 _OLDEST_PYTHON = "import sys; sys.exit(sys.version_info < (3, 11))"
 _SERVICE_UID = ("setpriv", "--reuid=24101", "--regid=24101", "--clear-groups")
@@ -45,6 +47,8 @@ class Capabilities:
     """The reason why services cannot be isolated; empty if they can."""
     allows_swap: bool = False
     """Whether the agents must be allowed to use a tmpfs that can be swapped to disk."""
+    refusal: str = ""
+    """The system's error message from the attempt to mount and to change uids, for `--verbose`."""
 
 
 def probe() -> Capabilities:
@@ -57,15 +61,14 @@ def probe() -> Capabilities:
     refusal = _find_error([*alone, *_mount()]) if lacks_noswap else ""
     refusal = refusal or _find_error([*_SERVICE_UID, "true"])
     if refusal:
-        isolation = f"no right to mount and to change uids here ({refusal})"
+        isolation = NEEDS_MOUNTS
     elif _find_error([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
         isolation = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
     else:
         return Capabilities(Means.KERNEL, "", "", lacks_noswap and bool(active_swaps()))
     if not find_memory_directories():
-        reason = f"no tmpfs can be mounted here ({refusal}), and none exists that you may write to"
-        return Capabilities(Means.NONE, reason, isolation)
-    return Capabilities(Means.SHARED, "", isolation)
+        return Capabilities(Means.NONE, NEEDS_TMPFS, isolation, refusal=refusal)
+    return Capabilities(Means.SHARED, "", isolation, refusal=refusal)
 
 
 def _mount(*options: str) -> list[str]:

@@ -104,17 +104,22 @@ def is_started_by_make() -> bool:
     return os.environ.get(STARTED_BY) == "make"
 
 
+def format_make_command(arguments: str) -> str:
+    """Return the command line that runs the lab with `arguments` in a checkout."""
+    return f'make lab ARGS="{arguments}"' if arguments else "make lab"
+
+
 def format_command(arguments: str = "", *, as_root: bool = False) -> str:
     """Return the command line that the user should type to run the lab with `arguments`.
 
     The command uses `make lab` if `make` started the current lab, and `strongroom lab` otherwise.
     """
     if is_started_by_make():
-        command = f'make lab ARGS="{arguments}"' if arguments else "make lab"
+        command = format_make_command(arguments)
     else:
         # sudo has a PATH of its own, without a venv or ~/.local/bin.
         program = find_programs() / "strongroom" if as_root else "strongroom"
-        command = f"{program} lab {arguments}".rstrip()
+        command = f"{shlex.quote(str(program))} lab {arguments}".rstrip()
     return f"sudo {command}" if as_root else command
 
 

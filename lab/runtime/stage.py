@@ -318,7 +318,7 @@ class Question:
     answer: str
     """The correct choice."""
     evidence: tuple[str, ...]
-    """The names of the checks that prove the answer. The answer is printed only if they pass."""
+    """The names of the checks that prove the answer. Without them, it is only "expected"."""
     explanation: str
     ideas: tuple[Idea, ...] = ()
     """Which of the architecture's five main ideas the step demonstrates.
@@ -342,6 +342,11 @@ class Step:
     text_on_sqlite: str = ""
     """An alternative introduction for a lab that runs on SQLite, and so has only one manager."""
     question: Question | None = None
+    expected: str = ""
+    """What the step would have shown, which is printed if a check is NOT SHOWN.
+
+    A step with a question prints the expected answer instead.
+    """
     promises_isolation: bool = False
     """Whether `text` tells the learner that services are isolated from each other.
 

@@ -38,6 +38,8 @@ class Storage:
 
     The managers then need `--allow-untested-etcd`. Empty for a tested version.
     """
+    etcd_state: Literal["present", "missing", "unusable"] = "present"
+    """Whether this machine has etcd, even if the lab was told to use SQLite."""
 
     @property
     def manager_flags(self) -> tuple[str, ...]:
@@ -61,7 +63,11 @@ def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
     real secrets.
     """
     if wanted == "sqlite":
-        return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")
+        return Storage(
+            "sqlite",
+            why_sqlite="leave out `--engine sqlite`",
+            etcd_state="present" if _find_etcd_programs(checkout) else "missing",
+        )
     refusals = []
     untested = []
     for program in _find_etcd_programs(checkout):
@@ -78,7 +84,11 @@ def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
     reason = refusals[0] if refusals else "etcd is not installed"
     if wanted == "etcd":
         raise LabError(f"{reason}; {_GET_ETCD}")
-    return Storage("sqlite", why_sqlite=f"{_GET_ETCD}. At present, {reason}")
+    return Storage(
+        "sqlite",
+        why_sqlite=f"{_GET_ETCD}. At present, {reason}",
+        etcd_state="unusable" if refusals else "missing",
+    )
 
 
 def _find_etcd_programs(checkout: Path | None) -> list[Path]:

@@ -160,6 +160,7 @@ ASK_WHETHER_IT_WORKS = Step(
     the canary. If the check fails there, the change is rolled back everywhere.""",
     _add_health_check,
     _INVOLVED,
+    expected="The health check passes on both nodes.",
 )
 ROTATE_WELL = Step(
     "A good rotation",
@@ -167,6 +168,7 @@ ROTATE_WELL = Step(
     canary's health check for a while, and then continues with the other node.""",
     _rotate_well,
     _INVOLVED,
+    expected="Both nodes get the new credential, one after the other.",
 )
 ROTATE_BADLY = Step(
     "A bad rotation",
@@ -174,6 +176,8 @@ ROTATE_BADLY = Step(
     cannot detect that, but the canary's health check can.""",
     _rotate_badly,
     _INVOLVED,
+    expected="""The canary's check fails, and the rotation is rolled back. The other node never gets
+    the bad credential.""",
 )
 LOOK_BACK = Step(
     "What was recorded",
@@ -181,4 +185,5 @@ LOOK_BACK = Step(
     nodes may have had it, because each delivery is recorded before the value leaves a manager.""",
     _show_history,
     _INVOLVED,
+    expected="The record shows that only the canary had the bad version.",
 )

@@ -125,6 +125,7 @@ SCHEDULE = Step(
     is set to rotate every thirty days.""",
     _schedule,
     _INVOLVED,
+    expected="The secret has a hook and a schedule.",
 )
 ROTATE = Step(
     "Rotate it now",
@@ -134,6 +135,8 @@ ROTATE = Step(
     throughout.""",
     _rotate,
     _INVOLVED,
+    expected="""Twitter moves to the new password without a refused call, and the old one stops
+    working.""",
 )
 BREAK = Step(
     "The hook fails",
@@ -141,10 +144,12 @@ BREAK = Step(
     the third party.""",
     _break_hook,
     _INVOLVED,
+    expected="The rotation does not finish, and twitter keeps working.",
 )
 REPAIR = Step(
     "The hook is fixed",
     "Nobody has to restart the rotation. The cluster has stored it and retries automatically.",
     _repair_hook,
     _INVOLVED,
+    expected="The rotation finishes, and twitter gets a new credential.",
 )

@@ -148,6 +148,7 @@ SPREAD = Step(
     credential, and a hook changes it at the third party. Red's password is rotated by hand.""",
     _prepare_services,
     _INVOLVED,
+    expected="Node2 has red's password and twitter's credential.",
 )
 BREAK_IN = Step(
     "Somebody is root on node2",
@@ -155,6 +156,7 @@ BREAK_IN = Step(
     mounted there. The attacker copies the secret files and the node's key and certificate.""",
     _break_in,
     _INVOLVED,
+    expected="The third party accepts the copied credential.",
 )
 ASK = Step(
     "What does the attacker have?",
@@ -162,6 +164,7 @@ ASK = Step(
     so you need not search any logs.""",
     _show_exposure,
     _INVOLVED,
+    expected="The list has red's password and twitter's credential, but not blue's password.",
 )
 EVICT = Step(
     "Evict the node",
@@ -170,6 +173,7 @@ EVICT = Step(
     automatically.""",
     _evict,
     _INVOLVED,
+    expected="Twitter moves to node1, and gets a new credential there.",
 )
 ROTATE_THE_REST = Step(
     "What is left to do",
@@ -177,10 +181,12 @@ ROTATE_THE_REST = Step(
     then.""",
     _rotate_the_rest,
     _INVOLVED,
+    expected="After red's password is rotated, the warning is gone.",
 )
 TRY = Step(
     "The stolen copies no longer work",
     "The attacker still has the copied credential and certificate, and tries to use them.",
     _try_stolen_copies,
     _INVOLVED,
+    expected="The third party refuses the credential, and the manager refuses the certificate.",
 )

@@ -152,6 +152,7 @@ LEND = Step(
     managers does not stop the services.""",
     _add_leases,
     _INVOLVED,
+    expected="Twitter has two files, and only the credential has a lease.",
 )
 PLUG_IN = Step(
     "A cable that can be pulled",
@@ -159,6 +160,7 @@ PLUG_IN = Step(
     in for a network cable. The agent is restarted to use the relay. Twitter does not notice.""",
     _plug_in,
     _INVOLVED,
+    expected="Twitter keeps running while its agent restarts.",
 )
 PULL = Step(
     "Pull the cable",
@@ -166,10 +168,13 @@ PULL = Step(
     response at all, not even an error.""",
     _pull_cable,
     _INVOLVED,
+    expected="""When the lease expires, the agent wipes the credential. The file without a lease
+    stays.""",
 )
 PLUG_IN_AGAIN = Step(
     "Plug it in again",
     "It was only a network outage. The node recovers without any manual step.",
     _plug_in_again,
     _INVOLVED,
+    expected="The file returns with the newest version, and twitter resumes without a restart.",
 )

@@ -235,6 +235,8 @@ RESTORE = Step(
     have been evicted after the backup.""",
     _restore,
     _INVOLVED,
+    expected="""The backup's secrets are back, and a secret that was created later is lost. Red
+    keeps the newer password that its node already has.""",
 )
 RETURN = Step(
     "The first site returns",
@@ -242,6 +244,7 @@ RETURN = Step(
     have the same name, certificate authorities and nodes.""",
     _restart_first_site,
     _INVOLVED,
+    expected="Each site reports its own incarnation.",
 )
 DISOBEY = Step(
     "Each node follows only one cluster",
@@ -250,6 +253,7 @@ DISOBEY = Step(
     shut down a cluster.""",
     _show_ignored_rotations,
     _INVOLVED,
+    expected="Node1 has seen the second site, so it no longer follows the first.",
 )
 END = Step(
     "Shut down the first site",
@@ -257,4 +261,5 @@ END = Step(
     shut down, and {_LOST} is admitted.""",
     _shut_down_first_site,
     _INVOLVED,
+    expected="Both nodes follow the second site.",
 )

@@ -104,6 +104,8 @@ ROTATE_AND_KILL = Step(
     killed with SIGKILL, as in a power cut. Nobody has to repeat a command.""",
     _rotate_and_kill,
     (*MANAGERS, *NODES, "blue"),
+    expected="""The other two managers are a majority, so they elect a new leader (Raft). Every
+    rotation succeeds, and no acknowledged write is lost.""",
 )
 LOSE_MAJORITY = Step(
     "Kill the next leader, too",
@@ -111,6 +113,7 @@ LOSE_MAJORITY = Step(
     something else, so it acknowledges no writes. The nodes keep their files.""",
     _lose_majority,
     (*MANAGERS, *NODES, "red"),
+    expected="Red still reads its secret, but no rotation finishes until a second manager is back.",
 )
 BRING_BACK = Step(
     "Restart the remaining manager",
@@ -118,4 +121,5 @@ BRING_BACK = Step(
     with the others.""",
     _restart_last_manager,
     (*MANAGERS, *NODES),
+    expected="All three managers are ready again.",
 )

@@ -142,4 +142,6 @@ UNLOCK = Step(
     user on a machine can read a command line. Each manager is unlocked separately.""",
     _unlock,
     (*MANAGERS, *NODES, "red"),
+    expected="""One unlocked manager of three is not ready. With the second, a majority can serve
+    again.""",
 )

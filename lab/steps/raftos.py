@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+from strongroom.lab.advice import NEEDS_DOWNLOAD
 from strongroom.lab.machine.layout import LAB_PYTHON
 from strongroom.lab.raftos.library import Library
 from strongroom.lab.runtime.stage import Lab, Step
@@ -19,7 +20,7 @@ def _install(lab: Lab) -> None:
         lab.narrator.command(command, "" if library.is_current else " # once")
     reason = "" if library.is_current else library.install()
     if reason:
-        lab.narrator.not_shown(_NOT_SHOWN, f"it could not be installed ({reason})")
+        lab.narrator.not_shown(_NOT_SHOWN, f"{NEEDS_DOWNLOAD} ({reason})")
         return
     lab.narrator.observe("raftos is installed in its own virtual environment", seen=True)
 
@@ -80,7 +81,7 @@ def judge_votes(narrator: Narrator, table: Table) -> None:
 def _is_installed(lab: Lab) -> bool:
     if Library(lab.layout.repository, lab.layout.state).is_current:
         return True
-    lab.narrator.not_shown(_NOT_SHOWN, "it could not be installed")
+    lab.narrator.not_shown(_NOT_SHOWN, NEEDS_DOWNLOAD)
     return False
 
 
@@ -112,6 +113,7 @@ INSTALL = Step(
     and adds a shim for four names that have since been removed. Its logic is unchanged.""",
     _install,
     (),
+    expected="raftos runs on this Python, so that the next steps can compare it with etcd.",
 )
 WRITE = Step(
     "Write without any fault",
@@ -120,6 +122,8 @@ WRITE = Step(
     bytes.""",
     _write,
     (),
+    expected="""etcd acknowledges every write. raftos loses responses, and cannot store the large
+    value.""",
 )
 SPLIT = Step(
     "Partition four nodes into two and two",
@@ -128,6 +132,8 @@ SPLIT = Step(
     with that one line fixed, under the same partition.""",
     _split,
     (),
+    expected="""raftos accepts writes on both sides, and so loses an acknowledged write. etcd
+    accepts none until the partition heals.""",
 )
 VOTE = Step(
     "Ask for the same vote twice",
@@ -136,4 +142,6 @@ VOTE = Step(
     candidate asks again.""",
     _vote,
     (),
+    expected="""After the restart, raftos votes a second time in the same term. etcd remembers its
+    vote.""",
 )

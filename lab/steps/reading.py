@@ -4,6 +4,7 @@ import re
 import secrets
 from pathlib import Path
 
+from strongroom.lab.advice import NEEDS_CAPTURE
 from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
 from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Step
 from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
@@ -92,7 +93,7 @@ def _listen(lab: Lab) -> None:
     rotate = ["strongroom", "secret", "rotate", TWITTER.secret, str(new)]
     done = lab.shell.attempt(*words, *rotate)
     if done.code == 3:
-        lab.narrator.not_shown("what passes on the wire", done.stdout.strip())
+        lab.narrator.not_shown("what passes on the wire", NEEDS_CAPTURE)
         return
     lab.narrator.look_at(
         """the third party's port. Twitter calls it over plain HTTP, so the credential is visible
@@ -155,4 +156,6 @@ LISTEN = Step(
     lab captures all of that traffic on the machine's loopback.""",
     _listen,
     (*MANAGERS, *NODES, "twitter", "third-party"),
+    expected="""The managers' traffic shows neither the credential nor its name, because it uses
+    TLS. Only twitter's plain HTTP call to the third party reveals the credential.""",
 )

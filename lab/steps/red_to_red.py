@@ -145,6 +145,7 @@ GIVE = Step(
     instead of an hour, so that you can watch it being renewed.""",
     _enable_certificates,
     _INVOLVED,
+    expected="Each copy of red has its own key, and both trust the same certificate authority.",
 )
 TALK = Step(
     "Red talks to red",
@@ -152,6 +153,7 @@ TALK = Step(
     ends require a certificate and check the name in it.""",
     _start_calls,
     _INVOLVED,
+    expected="The calls succeed, because both certificates have red's name.",
 )
 REFUSE = Step(
     "Blue is refused",
@@ -159,6 +161,7 @@ REFUSE = Step(
     as red's, but it has the wrong name.""",
     _refuse,
     _INVOLVED,
+    expected="Red does not respond to blue, and sends nothing to a server with blue's certificate.",
 )
 RENEW = Step(
     "Through several renewals",
@@ -166,4 +169,5 @@ RENEW = Step(
     swap the whole set of files. Both copies of red reload the files for their next connection.""",
     _renew,
     _INVOLVED,
+    expected="The certificates change, and no call fails.",
 )

@@ -27,4 +27,5 @@ STEP = Step(
     has its own secret. The tour (`strongroom lab`) explains this setup step by step.""",
     _run,
     (*NODES, "third-party", *(service.name for service in SERVICES)),
+    expected="Each service has its own secret as a file in memory.",
 )

@@ -110,6 +110,7 @@ COPY_DISK = Step(
     secrets are not in it, because they are only in memory.""",
     _copy_disk,
     (*MANAGERS, *NODES),
+    expected="The copy has the node's key and certificate, but no secret.",
 )
 ASK = Step(
     "What the thief gets",
@@ -117,6 +118,7 @@ ASK = Step(
     gets: the secrets of the services that are placed on it.""",
     _use_stolen_key,
     (*MANAGERS, *NODES),
+    expected="The thief gets twitter's credential, but not red's password.",
 )
 EVICT = Step(
     "Evict the node",
@@ -124,6 +126,7 @@ EVICT = Step(
     expired. The real node is told to wipe its files, and is disconnected.""",
     _evict,
     (*MANAGERS, *NODES),
+    expected="The stolen certificate no longer gets any secret.",
 )
 ROTATE = Step(
     "Rotate what the thief has read",
@@ -131,4 +134,5 @@ ROTATE = Step(
     credential must be changed in the system that accepts it.""",
     _rotate,
     (*MANAGERS, "third-party"),
+    expected="The stolen credential works until the third party revokes it.",
 )

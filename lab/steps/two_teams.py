@@ -274,6 +274,7 @@ FOUND = Step(
     their team's label. Their services may share a node.""",
     _create_teams,
     _INVOLVED,
+    expected="Red's operator cannot even see blue's service.",
 )
 CHOOSE_ACCOUNT = Step(
     "Red tries to choose its uid",
@@ -282,6 +283,8 @@ CHOOSE_ACCOUNT = Step(
     _choose_account,
     _INVOLVED,
     promises_isolation=True,
+    expected="""Red may not run its service as an existing account, whose files its health check
+    could then read. Only an admin can allow that.""",
 )
 LEAVE_BEHIND = Step(
     "Red leaves commands running",
@@ -289,6 +292,8 @@ LEAVE_BEHIND = Step(
     running, and blue creates a service with the same name.""",
     _leave_commands_running,
     _INVOLVED,
+    expected="""The name stays reserved until red gives it up. Even then, red's old commands cannot
+    read blue's secret.""",
 )
 TAKE_BACK = Step(
     "Red loses access to a secret",
@@ -296,6 +301,8 @@ TAKE_BACK = Step(
     services that already refer to it.""",
     _revoke_access,
     _INVOLVED,
+    expected="""A secret cannot move to blue's team while red's service uses it. Once it has moved,
+    red cannot attach it again.""",
 )
 BE_SLOW = Step(
     "Red tries to slow down blue",
@@ -303,6 +310,7 @@ BE_SLOW = Step(
     by creating many services whose health checks hang.""",
     _hang_health_checks,
     _INVOLVED,
+    expected="Blue's rotation finishes while red's health checks still hang.",
 )
 KEEP_OFF = Step(
     "A production secret stays off a developer's node",
@@ -310,6 +318,8 @@ KEEP_OFF = Step(
     files. So blue confines its production password to production nodes.""",
     _confine_secret,
     _INVOLVED,
+    expected="""A service that asks for the password on a developer's laptop waits, and the laptop
+    never receives it.""",
 )
 CROWD = Step(
     "Red floods the manager",

@@ -73,6 +73,8 @@ TRY_RED = Step(
     _attack_red,
     _INVOLVED,
     promises_isolation=True,
+    expected="""On a real node, blue cannot get red's secret, because each service has its own user,
+    tmpfs and namespaces.""",
 )
 TRY_WALLS = Step(
     "Blue tries to leave its sandbox",
@@ -82,6 +84,8 @@ TRY_WALLS = Step(
     _try_to_leave_sandbox,
     _INVOLVED,
     promises_isolation=True,
+    expected="""On a real node, blue cannot make its mount writable, create a namespace, signal red,
+    or reach the agent's control socket.""",
 )
 ASK_MANAGER = Step(
     "Blue asks a manager",
@@ -89,10 +93,13 @@ ASK_MANAGER = Step(
     has no certificate, so the manager closes the connection before it reads a request.""",
     _ask_manager,
     (*MANAGERS, *_INVOLVED),
+    expected="The manager refuses blue's connection, but responds to an operator.",
 )
 SHOW_OWN = Step(
     "What blue does get",
     "Blue can read its own secret, as intended.",
     _read_own_secret,
     _INVOLVED,
+    expected="""The attacker gets blue's secret. No secrets manager can prevent that, so rotate the
+    secret.""",
 )

@@ -9,9 +9,9 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+from strongroom.lab.advice import advise, advise_installing
 from strongroom.lab.conductor import INTERRUPTED, explain_exit_code, lab_up
 from strongroom.lab.machine.capabilities import NOT_ISOLATED, SWAP_WARNING
-from strongroom.lab.machine.installation import format_command
 from strongroom.lab.machine.layout import PYTHON, Layout
 from strongroom.lab.runtime import page
 from strongroom.lab.runtime.stage import Lab
@@ -72,10 +72,13 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
     if storage.limit_managers(task.managers) != task.managers:
         narrator.not_shown(f"the exercise {task.name}", NEEDS_THREE_MANAGERS)
         narrator.say(f"To do it, {storage.why_sqlite}.")
+        remedy = advise([NEEDS_THREE_MANAGERS], storage, f"task {task.name}")
+        narrator.say(f"On this machine, {remedy}.")
         return explain_exit_code(narrator, narrator.exit_code)
     for program in task.programs:
         if shutil.which(program, path=learner.environment_for(layout)["PATH"]) is None:
             narrator.not_shown(f"the exercise {task.name}", f"{program} is not installed")
+            narrator.say(f"To do it, first {advise_installing(program, program)}.")
             return explain_exit_code(narrator, narrator.exit_code)
     try:
         with lab_up(layout, narrator, storage, task.managers) as lab:
@@ -127,8 +130,8 @@ def set_stage(lab: Lab, task: Task) -> None:
     if not task.managers:
         return
     if lab.capabilities.why_no_delivery:
-        as_root = format_command(f"task {task.name}", as_root=True)
-        raise LabError(f"{lab.capabilities.why_no_delivery}; try `{as_root}`")
+        remedy = advise([lab.capabilities.why_no_delivery], lab.storage, f"task {task.name}")
+        raise LabError(f"{lab.capabilities.why_no_delivery}; {remedy}")
     if lab.capabilities.why_no_isolation:
         lab.narrator.say(NOT_ISOLATED)
     if lab.capabilities.allows_swap:

@@ -85,7 +85,8 @@ def find_screen_faults(seen: str) -> list[str]:
         if screen.count("\n  OK ") > 1:
             faults.append(f"more than one line of checks: {screen.splitlines()[0]}")
         # Commands and their output are evidence, and stay as they are.
-        text = re.sub(_COMMAND, "", screen)
+        # So does the full path in a command that the lab advises.
+        text = re.sub(rf"{_COMMAND}|`[^`]*/strongroom lab`", "", screen)
         for kind, pattern in _CLUTTER.items():
             faults += [f"{kind}: {found[0]}" for found in re.finditer(pattern, text)]
     return faults

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.machine.installation import STARTED_BY
+from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.training.lab_account import ORDINARY, ROOT, Account, install_lab, lab_account
-from tests.harness.training.tour import find_screen_faults
+from tests.harness.training.tour import find_screen_faults, list_named_ideas, split_steps
 
 pytestmark = pytest.mark.needs_root
 
@@ -66,7 +67,11 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     with account.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
-    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 4]
+    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [6, 6, 4]
+    assert list_named_ideas(seen) == set(Idea)
+    for screen in split_steps(seen):
+        assert ("To see it later" in screen) is ("NOT SHOWN" in screen), screen
+    assert "unshare" not in seen
     assert account.find_leftovers() == []
 
 
@@ -132,6 +137,7 @@ def test_lab_suggests_sudo_after_skipping_checks_that_need_root(account: Account
     assert done.returncode == DONE, done.stdout
     assert bool(list_skipped_claims(done.stdout)) is True, done.stdout
     assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
+    assert "Expected result: On a real node, blue cannot get" in done.stdout
 
 
 def test_lab_command_suggests_the_lab_container_image_if_the_lab_is_not_installed(account: Account):

@@ -59,9 +59,10 @@ def test_tour_without_root_covers_every_topic_but_does_not_claim_to_isolate_serv
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
     assert list_named_ideas(seen) == set(Idea)
-    skipped_steps = [screen.split()[1] for screen in split_steps(seen) if "No answer" in screen]
+    skipped_steps = [screen.split()[1] for screen in split_steps(seen) if "Expected" in screen]
     assert skipped_steps == ["4"]
-    shown = re.sub(r"(?m)^  NOT SHOWN .*\n(?: {12}.*\n)*", "", "\n".join(split_steps(seen)))
+    observed = "\n".join(screen.partition("Expected answer")[0] for screen in split_steps(seen))
+    shown = re.sub(r"(?m)^  NOT SHOWN .*\n(?: {12}.*\n)*", "", observed)
     assert find_isolation_claims(shown) == []
 
 

@@ -64,15 +64,13 @@ def test_quiz_question_is_skipped_if_the_lab_is_unattended_or_the_step_cannot_ru
     assert "guess" not in output
 
 
-@pytest.mark.parametrize(
-    "checks",
-    [
-        {"kept out": None},
-        {"kept out": False},
-        {"kept out": True, "control": False},
-        {"other": True},
-    ],
-)
+@pytest.mark.parametrize("checks", [{"kept out": None}, {"other": True}])
+def test_unproven_answer_is_explained_as_expected_and_is_not_scored(play, checks) -> None:
+    output, _code = play(b"b\n", checks)
+    assert output.endswith("Expected answer, not shown in this run: no.\nIt is isolated.\n")
+
+
+@pytest.mark.parametrize("checks", [{"kept out": False}, {"kept out": True, "control": False}])
 def test_quiz_guess_is_not_scored_unless_the_lab_step_passes_its_checks(play, checks) -> None:
     output, _code = play(b"b\n", checks)
     assert output.splitlines()[-1].startswith("No answer: ")
