@@ -32,7 +32,8 @@ from tests.processes.e2e.how_to_site import (
 )
 from tests.processes.e2e.how_to_stories import SINGLE_MANAGER_SECTIONS, STORIES, Story
 
-NAMED_PLACE = re.compile(r"""(?:commands_of\("|(?:typed|follow)\(["'](?=[\w-]+#))([^"']+)["']\)""")
+NAMED_PLACE = re.compile(r"""\b(\w+)\(\s*["']([^"'\n]+)["']\s*\)""")
+"""Matches a call whose only argument is a string, and captures the function's name and the text."""
 
 
 @pytest.fixture(scope="module")
@@ -142,13 +143,23 @@ def test_lists_of_documented_commands_refer_only_to_existing_commands_and_test_f
         assert any(command.startswith(start) for command in read_page_commands(page)), start
 
 
-def test_manual_sections_that_tests_refer_to_exist() -> None:
+@pytest.mark.parametrize(
+    "reader", ["read_page_commands", "read_section_commands", "run_manual_section"]
+)
+def test_manual_sections_that_tests_refer_to_exist(reader: str) -> None:
     """Some slow tests run the commands in named sections of the manual. Without this quick check, a
     renamed or moved section would be noticed only when those tests run.
     """
-    for file in (ROOT / "tests").rglob("*.py"):
-        for place in NAMED_PLACE.findall(file.read_text()):
-            assert read_page_commands(place), (file, place)
+    references = [
+        (file, place)
+        for file in (ROOT / "tests").rglob("*.py")
+        if reader in (source := file.read_text())
+        for function, place in NAMED_PLACE.findall(source)
+        if function == reader
+    ]
+    assert references, f"no test calls {reader}; was it renamed?"
+    for file, place in references:
+        assert read_page_commands(place), (file, place)
 
 
 def test_documented_commands_appear_only_in_console_or_sh_blocks() -> None:
