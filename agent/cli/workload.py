@@ -50,11 +50,11 @@ def _report(error: Exception, socket: str) -> int:
         case Refused():
             return fail(str(error), code_of(error.code))
         case FileNotFoundError():
-            advice = "does this run as a service? see --socket, and `strongroom service ps NAME`"
-            if dev_paths.get_dev_directory():
-                advice = "put `strongroom-agent exec --service NAME --` before this command"
-            elif of_unit := advise_on_unit("agent"):  # an agent that stops removes its sockets
-                advice += f"; {of_unit}"
+            advice = "put `strongroom-agent exec --service NAME --` before this command"
+            if not dev_paths.get_dev_directory():
+                # An agent that stops removes its sockets.
+                other = advise_on_unit("agent") or "see docs/how-to/troubleshoot.md#no-socket"
+                advice = f"as root, {advice}; if it already runs as a service, {other}"
             return fail(f"no socket at {socket}; {advice}")
         case PermissionError():
             return fail(f"{socket} belongs to another service", NOT_FOUND_OR_NOT_PERMITTED)

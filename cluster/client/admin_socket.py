@@ -136,8 +136,8 @@ def _socket_advice(socket_path: str) -> Iterator[None]:
         if not error.message.startswith("no manager answers"):
             raise
         advice = (
-            "run this command as root, start the manager with `strongroom manager run`, or name "
-            "its socket with --admin-socket"
+            "run this command as root on the manager's machine; if that does not help, see "
+            "docs/how-to/troubleshoot.md#locked-no-manager-answers"
         )
         if socket_path == DEFAULT_ADMIN_SOCKET and (of_unit := advise_on_unit("manager")):
             advice = f"run this command as root, and {of_unit}"

@@ -27,14 +27,14 @@ These are not bugs, so the error message shows no source location.
 """
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
-    "check the address and the clocks; if the cluster was restored from a backup or has a new "
-    "authority, ask an admin for a new token and run `strongroom operator enrol --manager "
-    "HOST:7444 --context NEW_NAME`, or sign on again with `strongroom operator login` and a new "
-    "context"
+    "if the cluster was restored from a backup or has a new authority, ask an admin for a new "
+    "token and run `strongroom operator enrol --manager HOST:7444 --context NEW_NAME`; for "
+    "sign-on, a wrong address or wrong clocks, see "
+    "docs/how-to/troubleshoot.md#a-certificate-is-refused"
 )
 _PROBABLY_LOCKED: Final = (
     "a manager is locked after every start: run `sudo strongroom unlock`; if that does not help, "
-    "see `sudo strongroom status --admin-socket`"
+    "see docs/how-to/troubleshoot.md#locked-no-manager-answers"
 )
 
 

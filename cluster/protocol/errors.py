@@ -129,8 +129,9 @@ class Unauthenticated(ClusterError):
     code = "unauthenticated"
     status = 401
     default_message = (
-        "the certificate is missing or not accepted (expired, revoked or of another cluster); "
-        "run `strongroom operator enrol` or `operator login`, or join the node again"
+        "the certificate is missing or not accepted (expired, revoked or of another cluster); ask "
+        "an admin for a new token, or with sign-on repeat `operator login`; see "
+        "docs/how-to/troubleshoot.md#a-certificate-is-refused"
     )
 
 

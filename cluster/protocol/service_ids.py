@@ -37,7 +37,8 @@ class IdRange:
     def __post_init__(self) -> None:
         if not LOWEST <= self.first <= self.last <= HIGHEST:
             raise InvalidRequest(
-                f"the range of ids is not valid; use FIRST-LAST, like 20000-59999, from {LOWEST}"
+                "the range of ids is not valid; use FIRST-LAST, such as 20000-59999, with ids "
+                f"from {LOWEST} to {HIGHEST}"
             )
 
     def __contains__(self, number: int) -> bool:

@@ -462,8 +462,10 @@ def _report_stop(
             return complain(f"{what} ended as failed: {reason}; {advice}", ExitCode.STOPPED)
         case "paused":
             first = progress.get("retained") or "if it failed, fix the cause"
+            is_by_hand = (reason or "").startswith("paused by ") and not progress.get("retained")
+            then = "" if is_by_hand else f"{first}; then "
             return complain(
-                f"{what} is paused {describe_pause(progress, reason)}; {first}; then continue it "
+                f"{what} is paused {describe_pause(progress, reason)}; {then}continue it "
                 f"with `strongroom rollout resume {rollout}`{back}",
                 ExitCode.STOPPED,
             )

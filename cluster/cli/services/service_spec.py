@@ -341,8 +341,8 @@ def _split_reference(text: str) -> Mapping[str, object]:
         if key not in _REFERENCE_FIELDS or not equals or not value or key in fields:
             raise ArgumentTypeError(
                 f"does not understand {key}: takes NAME, or source=NAME followed by any of "
-                f"{', '.join(_REFERENCE_FIELDS[1:])} and previous, each once; for several "
-                "secrets or configs, repeat the flag"
+                f"{', '.join(_REFERENCE_FIELDS[1:])} and previous, each once; version and previous "
+                "are only for secrets; for several secrets or configs, repeat the flag"
             )
         fields[key] = _READ.get(key, str)(value)
     if "source" not in fields:

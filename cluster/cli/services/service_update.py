@@ -75,7 +75,10 @@ def roll_back(args: Namespace) -> int:
     if args.dry_run:
         service = connection.send(api.inspect_service(args.name))
         if service["previous_spec"] is None:
-            raise Conflict(f"service {args.name!r} has no previous spec; use `service update`")
+            raise Conflict(
+                f"service {args.name!r} has no previous spec; to change its settings, add flags to "
+                f"`strongroom service update {args.name}`"
+            )
         restored = restored_spec(list_settings(service["spec"]), service["previous_spec"])
         draft = ServiceDraft(name=args.name, account=restored.get("account", "")).over(restored)
         return _preview(args, connection, service, draft)

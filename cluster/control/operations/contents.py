@@ -265,12 +265,9 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
     advice = "choose another name"
     if kind is Kind.SECRET and (secret := view.secret_by_name(name)):
         # Each `rotate` adds a version, so a repeated one destroys the value for a rollback.
-        advice += (
-            f", or give it a new value once with `strongroom secret rotate {secret.record.name}` "
-            "(with --generate if it has a hook); without a hook, a script that may run again puts "
-            f"the value in DIR/{secret.record.name} and always uses `strongroom secret import DIR "
-            "--rotate --keep-names`, which skips a value that it has imported before; see "
-            "docs/how-to/imports.md#import-a-file-again"
+        advice = (
+            f"to give it a new value, run `strongroom secret rotate {secret.record.name}`; if it "
+            "has a hook, or in a script, see docs/how-to/troubleshoot.md#a-name-is-taken"
         )
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"

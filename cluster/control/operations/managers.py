@@ -250,7 +250,15 @@ class Managers:
             )
 
         resource = Resource(Kind.MANAGER.value, name)
-        return await self._requests.admit(anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide)
+        try:
+            return await self._requests.admit(
+                anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide
+            )
+        except errors.TokenRefused:
+            raise errors.TokenRefused(
+                "the join token is not accepted; create a new one with "
+                "`strongroom token create --role manager`"
+            ) from None
 
     async def activate(self, principal: Principal, manager_id: ManagerId) -> Mapping[str, object]:
         """Mark a joining manager as active, after its copy of the store has caught up.

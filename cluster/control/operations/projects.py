@@ -51,7 +51,10 @@ class Projects:
         def decide(view: View) -> Decision[project_api.ProjectName]:
             require_storable(view, "project", "a project")
             if any(name.lower() == known.lower() for known in view.projects):
-                raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
+                raise AlreadyExists(
+                    f"there is already a project named {name!r} (case is ignored); choose another "
+                    "name"
+                )
             same = view.project_use.project_with((key, value))
             if same is not None:
                 raise AlreadyExists(f"project {same!r} has the label {key}={value} already")

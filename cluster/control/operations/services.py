@@ -68,8 +68,9 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
         reserved is None or not in_reach(principal, reserved.labels, Level.CONTROL)
     ):
         raise errors.AlreadyExists(
-            f"the service name {name!r} is taken by a service, or reserved after its removal; "
-            f"choose another, or change that service with `strongroom service update {name}`"
+            f"the service name {name!r} is taken by a service, or reserved after its removal; to "
+            f"change that service, give your flags to `strongroom service update {name}`; "
+            "otherwise see docs/how-to/troubleshoot.md#a-name-is-taken"
         )
     counted = name_entry is not None and name_entry.record.taken_by == principal.name
     if not counted and view.count_names(principal.name) >= MAX_NAMES:
@@ -338,7 +339,8 @@ class Services:
             previous = stored.record.previous_spec
             if previous is None:
                 raise errors.Conflict(
-                    f"service {name!r} has no previous spec; use `service update`"
+                    f"service {name!r} has no previous spec; to change its settings, add flags to "
+                    f"`strongroom service update {name}`"
                 )
             if rollouts.took_back_previous(view, stored.record):
                 # It would go to all tasks at once.

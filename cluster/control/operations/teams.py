@@ -64,7 +64,9 @@ class Teams:
         def decide(view: View) -> Decision[api.Team]:
             require_storable(view, "team", "a team")
             if any(name.lower() == known.lower() for known in view.teams):
-                raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
+                raise AlreadyExists(
+                    f"there is already a team named {name!r} (case is ignored); choose another name"
+                )
             now_s = self._requests.clock.now_s()
             empty = TeamRecord(id=name, members={}, groups={}, grants={}, created_at=now_s)
             team = changed_team(view, empty, change)

@@ -13,15 +13,14 @@ class Encryption(NamedTuple):
     tool: str
     decrypt_command: str = ""
     """The command that decrypts a whole file to standard output, if one is known."""
-    advice: str = "no command is known that imports its exact values"
+    advice: str = "then check the decrypted values, and import them"
     """What to tell the user if no such command applies."""
 
     def refusal(self, what: str, advice: str = "") -> InvalidRequest:
         """Return an error that says that `what`, such as "the file", must be decrypted first."""
         return InvalidRequest(
             f"{what} is encrypted by {self.tool}; decrypt it first; {advice or self.advice}; keep "
-            "your other arguments, such as --context; to store the ciphertext itself, use "
-            "`strongroom secret create NAME FILE`; see docs/how-to/imports.md#encrypted-files"
+            "your other arguments, such as --context; see docs/how-to/imports.md#encrypted-files"
         )
 
     def advise(self, text: str, name: str) -> str:

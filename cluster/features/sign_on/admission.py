@@ -38,8 +38,8 @@ A proof, such as an ID token, is remembered until it expires, so that nobody can
 limit, the person cannot log in again until one of the proofs expires.
 """
 _NONE: Final = (
-    "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
-    "adds an operator with `strongroom operator add`"
+    "no identity provider is connected; if you want one, an admin connects it with `strongroom "
+    "sign-on set`"
 )
 _WAITING: Final = (
     "sign-on is suspended since a restore or recovery; an admin admits it with `strongroom backup "

@@ -10,7 +10,7 @@ from tests.harness.repetition.rows import ActsAgain, Refused, Unchanged
 _WEB = (steps.add_node, "secret create db value", "service create web --secret db --global")
 _SLOWLY = "--update-parallelism 1 --update-delay 1h --detach"
 _RESTORE = "backup restore saved --engine etcd --unlock-key-file unlock.key {here}"
-_NEW_VALUE = ("secret rotate", "secret import")
+_NEW_VALUE = ("secret rotate",)
 _RENEW = ("operator renew",)
 _HAS_CLUSTER = "already belongs to a cluster|has been initialised"
 

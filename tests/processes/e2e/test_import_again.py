@@ -10,6 +10,8 @@ from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.imports import service_files
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.documentation.how_to_pages import PAGES
+from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.needs_root
 
@@ -212,7 +214,8 @@ def test_secret_rollback_undoes_an_import_even_if_the_import_ran_twice(app):
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)
     output = app.run("secret", "create", name, app.write(name, "bad"), code=1)
-    (command,) = re.findall(rf"DIR/{name} [^`]*`strongroom ([^`]*)`", output)
+    linked = read_section(PAGES, re.search(r"docs/how-to/(\S+)", output)[1])
+    (command,) = re.findall(r"`strongroom (secret import [^`]*)`", linked)
     for _ in range(2):
         app.run(*shlex.split(command.replace("DIR", str(app.directory))))
     wait_until(lambda: app.read(name) == "bad", "the node has the new value")

@@ -11,6 +11,8 @@ import pytest
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.clusters.snapshots import Snapshot
+from tests.harness.documentation.how_to_pages import PAGES
+from tests.harness.documentation.pages import read_section
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.user import ShellUser, admin, cluster
 
@@ -32,6 +34,11 @@ def bob(cluster, admin, newcomer):
 def read_files(cluster, service="web", node=0):
     mounted = cluster.agents[node].mount(service).glob("[!.]*")
     return {file.name: file.read_bytes() for file in mounted}
+
+
+def follow_link(user):
+    """Take further advice from the section of the manual that the last error links to."""
+    user.message = read_section(PAGES, user.extract_from_message(r"docs/how-to/(\S+)"))
 
 
 # Secrets.
@@ -61,7 +68,7 @@ def test_unknown_secret_name_suggests_secret_ls(admin):
 def test_error_for_the_generate_flag_without_a_value_suggests_a_working_value(cluster, admin):
     """The secret was set by hand, so it has no generator that the flag could default to."""
     admin.run_failing(1, "secret rotate db --generate")
-    admin.run_ok("secret rotate db " + admin.extract_from_message(r"(--generate \w+),"))
+    admin.follow_advice("secret rotate")
     assert len(read_files(cluster)["db"]) == 32
 
 
@@ -244,6 +251,8 @@ def test_user_without_cli_credentials_is_advised_to_run_operator_enrol(
 ):
     token = admin.run_ok("operator add bob --role admin")
     newcomer.run_failing(code, line)
+    if line != "login":
+        follow_link(newcomer)
     newcomer.follow_advice("operator enrol", token.encode(), HOST=cluster.managers[0].join)
     assert newcomer.run_ok("secret ls -q") == "db\n"
 
@@ -252,6 +261,24 @@ def test_adding_an_existing_operator_suggests_how_to_get_a_new_token(admin, bob)
     admin.run_failing(1, "operator add bob --role member")
     bob.run_ok("operator enrol --again", admin.follow_advice("operator add").encode())
     assert bob.run_ok("secret ls -q") == ""
+
+
+def test_refused_operator_token_suggests_how_to_get_another(cluster, admin, newcomer):
+    token = admin.run_ok("operator add bob --role admin")
+    admin.run_ok("token rm " + " ".join(admin.run_ok("token ls -q").split()))
+    enrol = f"operator enrol --manager {cluster.managers[0].join}"
+    newcomer.run_failing(3, enrol, token.encode())
+    newcomer.run_ok(enrol, admin.run_ok(newcomer.command("operator add", NAME="bob")).encode())
+    assert newcomer.run_ok("secret ls -q") == "db\n"
+
+
+def test_removed_operator_is_linked_to_the_steps_that_restore_access(admin, bob):
+    admin.run_ok("operator rm bob")
+    bob.run_failing(3, "secret ls")
+    follow_link(bob)
+    token = admin.run_ok(bob.command("operator add", NAME="bob", ROLE="admin"))
+    bob.follow_advice("operator enrol", token.encode())
+    assert bob.run_ok("secret ls -q") == "db\n"
 
 
 def test_user_who_may_not_create_a_secret_is_told_how_to_get_permission(admin, bob):

@@ -128,5 +128,5 @@ def test_suggested_decryption_command_imports_the_exact_values(user, name):
 def test_import_refuses_inline_ansible_vault_values_without_suggesting_how_to_decrypt_them(user):
     encrypt = "ansible-vault encrypt_string --stdin-name password <plain"
     refusal = encrypt_and_import(user, "vars.yml", encrypt, "tiger")
-    assert "no command is known" in refusal
+    assert "check the decrypted values" in refusal
     assert "| strongroom" not in refusal

@@ -62,4 +62,4 @@ def test_no_paragraph_of_any_help_page_is_wider_than_a_terminal(monkeypatch):
 def test_error_for_no_configured_cluster_says_how_to_use_a_dev_cluster(run):
     done = run("secret", "ls")
     assert done.code == 1
-    assert "export STRONGROOM_DEV=" in done.err
+    assert "run `strongroom dev`; for a second terminal" in done.err

@@ -57,5 +57,5 @@ def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry
 def test_error_for_a_duplicate_context_name_first_suggests_choosing_a_different_name(
     files, context
 ):
-    with pytest.raises(AlreadyExists, match=r"--context NAME.*context rm.*deletes .*key"):
+    with pytest.raises(AlreadyExists, match="exists already; give a new name with --context NAME"):
         new_name(files, context.name)

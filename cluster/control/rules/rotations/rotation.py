@@ -148,9 +148,9 @@ def new_rotation(
     schedule = secret.schedule
     if made is None and schedule is None:
         raise InvalidRequest(
-            f"secret {secret.name!r} has no stored generator; name one: "
-            "--generate password, hex, rsa, ed25519 or ssh-ed25519; without a kind, "
-            "`secret create --generate` makes a password"
+            f"secret {secret.name!r} has no stored generator; for a password, run `strongroom "
+            f"secret rotate {secret.name} --generate password`; for other kinds of value, see "
+            "docs/how-to/rotate.md#generate-a-value"
         )
     return secrets.RotationRecord(
         id=operation,

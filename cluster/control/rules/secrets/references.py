@@ -94,7 +94,8 @@ def advise_release(view: View, principal: Principal, source: VersionedRecord) ->
     visible, _ = services_in_reach(principal, holding_services(view, SecretId(source.id)))
     if not visible:
         return "update or remove these first"
-    return _advise_removal(view, visible[0], source, "detach it")
+    advice = _advise_removal(view, visible[0], source, "detach it")
+    return advice if len(visible) == 1 else f"{advice}, then detach it from each other service"
 
 
 def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:

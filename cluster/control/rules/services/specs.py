@@ -270,6 +270,13 @@ def _reference(
     )
     if reference.previous:
         _check_previous(reference)
+    if secret is None:
+        kind = "config" if reference.config else "secret"
+        raise InvalidReference(
+            f"there is no {kind} {reference.source!r} you may use; if it is new, first run "
+            f"`strongroom {kind} create {reference.source}`; otherwise see "
+            "docs/how-to/troubleshoot.md#permission-denied"
+        )
     check_usable(reference, secret)
     return reference
 

@@ -207,10 +207,10 @@ async def run_in_shell(node: Node, archive: Path, words: str) -> CommandResult:
     return await node.run_exec("red", "/bin/sh", "-c", f"exec {PYTHON} -IS {archive} {words}")
 
 
-async def test_get_without_socket_exits_1_and_advises_socket_flag(tmp_path: Path) -> None:
+async def test_get_without_socket_exits_1_and_advises_exec(tmp_path: Path) -> None:
     done = await run("get", "db", "--socket", str(tmp_path / "none.sock"))
     assert done.code == 1
-    assert "does this run as a service? see --socket" in done.stderr
+    assert "put `strongroom-agent exec --service NAME --` before" in done.stderr
 
 
 def test_zipapp_runs_diagnostics_but_asks_for_the_full_package_to_start_an_agent(

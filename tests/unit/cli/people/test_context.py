@@ -53,10 +53,10 @@ def test_context_file_readable_by_other_users_is_refused(
     assert "chmod 600" in done.err
 
 
-def test_command_without_a_context_says_how_to_enrol(run: Run, home: Path) -> None:
+def test_command_without_a_context_links_to_the_manual(run: Run, home: Path) -> None:
     done = run("secret", "ls")
     assert done.code == 1
-    assert "run `strongroom operator enrol --manager HOST` with a token" in done.err
+    assert "see docs/how-to/troubleshoot.md#no-context" in done.err
 
 
 def test_context_is_chosen_by_flag_then_environment_then_saved_default(

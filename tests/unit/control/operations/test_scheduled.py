@@ -152,7 +152,9 @@ async def test_rotation_request_must_specify_a_value_generator_if_the_secret_has
 ):
     await rotating.control.create_secret("other")
     context = rotating.control.context()
-    with pytest.raises(InvalidRequest, match=r"name one: --generate password, .* makes a password"):
+    with pytest.raises(
+        InvalidRequest, match="`strongroom secret rotate other --generate password`"
+    ):
         await rotating.scheduled.start(context, "other")
     draft = RotationDraft(generator="hex")
     await rotating.scheduled.start(rotating.control.context(), "other", draft)
