@@ -1,7 +1,7 @@
 // Chooses and ranks the results of a search. The index, the stemmer and the page of results are Sphinx's.
 //
 // Sphinx demands every word of a query, so one word that the manual lacks finds nothing. It also splits flags into
-// words, and lists equal pages alphabetically. Here each word adds to a page's score: more if the word is rare, and more
+// words, and lists equal pages alphabetically. Here each word adds to a page's score: more if it is rare, and more
 // if it is in a heading or among the page's search words. search.py defines `searchData`.
 (() => {
   // What a word counts, by the best place where a page has it.
@@ -61,7 +61,7 @@
   const isIn = (word, phrase) => word.stems.some((term) => phrase.includes(term));
   const sumRarity = (words) => sum(words.map((word) => word.rarity));
 
-  // Score a heading or topic by the words that it shares with the query. Words that only one of them has lower the score.
+  // Score a heading or topic by the words that it shares with the query. All other words lower the score.
   function scorePhrase(phrase, words) {
     const shared = words.filter((word) => isIn(word, phrase));
     if (shared.every((word) => word.isStopword)) return 0;
