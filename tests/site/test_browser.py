@@ -98,7 +98,9 @@ def test_site_search_ranks_the_relevant_page_first(tab, visit, query, page):
 
 def test_search_in_american_spelling_finds_the_british_word(tab, visit):
     visit("search.html")
-    assert search(tab, "color")[0] == search(tab, "colour")[0]
+    british = search(tab, "colour")
+    assert british
+    assert search(tab, "color") == british
 
 
 def test_search_for_only_unknown_words_finds_nothing(tab, visit):
