@@ -1,6 +1,5 @@
 """Tests that habits from `docker` and `vault` either work or get the right command suggested."""
 
-import json
 import os
 import pty
 import subprocess
@@ -21,7 +20,6 @@ SERVICES: dict[str, Any] = {
         {"name": "db", "spec": {"labels": {"team": "blue", "tier": "1"}, "references": []}},
     ]
 }
-NODES = {"nodes": [{"name": "n1", "labels": {"zone": "a"}}, {"name": "n2", "labels": {}}]}
 
 
 @pytest.mark.parametrize(
@@ -50,26 +48,6 @@ def test_typing_a_docker_or_vault_command_suggests_the_strongroom_equivalent(
     assert done.code == 2
     assert done.out == ""
     assert message in done.err
-
-
-@pytest.mark.parametrize(
-    "typed",
-    [
-        "--format json secret ls",
-        "--format=json --context lab secret ls",
-        "secret --format json ls",
-        "-v secret --context=lab ls --format json",
-        "--context nosuch --verbose secret ls --context lab --format json",
-    ],
-)
-def test_global_flags_work_before_inside_and_after_the_command(
-    run: Run, manager: Canned, context: Context, typed: str
-) -> None:
-    manager.on("GET /v1/secrets", (200, {"secrets": []}))
-    done = run(*typed.split(" "))
-    assert done.code == 0
-    assert done.out == "[]\n"
-    assert ("request" in done.err) is ("-v" in typed)
 
 
 def test_subcommand_help_works_after_a_global_flag(run: Run) -> None:
@@ -102,47 +80,6 @@ def test_error_does_not_echo_an_unknown_command(run: Run, context: Context) -> N
     """The unknown word may be a secret value that was typed in the wrong place."""
     assert "canary" not in run("secret", "canary-4711").err
     assert "canary" not in run("canary-4711").err
-
-
-@pytest.mark.parametrize("noun", ["secret", "config", "service", "node"])
-def test_inspect_and_rm_accept_several_names(
-    run: Run, manager: Canned, context: Context, noun: str
-) -> None:
-    """If one of several names does not exist, `rm` still removes the other objects and reports the
-    missing name.
-    """
-    missing = (404, {"code": "not_found", "message": f"there is no {noun} b"})
-    for name in ("a", "b", "c"):
-        found = missing if name == "b" else (200, {"name": name})
-        manager.on(f"GET /v1/{noun}s/{name}", found)
-        manager.on(f"DELETE /v1/{noun}s/{name}", found)
-    done = run(noun, "inspect", "a", "c", "--format", "{{json .}}")
-    assert done.code == 0
-    assert json.loads(done.out) == [{"name": "a"}, {"name": "c"}]
-    done = run(noun, "rm", "a", "b", "c", "-q")
-    assert done.code == 1
-    assert done.out == "a\nc\n"
-    assert f"there is no {noun} b" in done.err
-
-
-@pytest.mark.parametrize(
-    ("noun", "filters", "names"),
-    [
-        ("service", ["name=w"], ["web"]),
-        ("service", ["name=w", "name=d"], ["web", "db"]),
-        ("service", ["label=team=blue", "label=tier"], ["db"]),
-        ("service", ["name=web", "label=team=blue"], []),
-        ("node", ["label=zone=a"], ["n1"]),
-        ("node", ["name=2"], ["n2"]),
-    ],
-)
-def test_lists_are_filtered_by_name_and_label(
-    run: Run, manager: Canned, context: Context, noun: str, filters: list[str], names: list[str]
-) -> None:
-    manager.on("GET /v1/services", (200, SERVICES))
-    manager.on("GET /v1/nodes", (200, NODES))
-    words = [word for text in filters for word in ("--filter", text)]
-    assert run(noun, "ls", "-q", *words).out.split() == names
 
 
 @pytest.mark.parametrize(

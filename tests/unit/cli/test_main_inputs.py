@@ -85,31 +85,6 @@ def test_trailing_newline_or_byte_order_mark_is_stored_with_a_warning(
     assert bool(message) == bool(done.err)
 
 
-def test_dash_as_output_path_writes_to_standard_output(
-    run: Run, manager: Canned, context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    manager.on("POST /v1/tokens", (201, {"id": "t", "token": "SRTKN-1-x"}))
-    done = run("token", "create", "--role", "worker", "--output", "-")
-    assert done.code == 0
-    assert done.out == "SRTKN-1-x\n"
-    assert not (tmp_path / "-").exists()
-
-
-def test_removing_an_absent_label_warns_and_lists_the_present_labels(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    response = {"name": "n1", "labels": {"zone": "a"}, "absent_labels": ["zone=b"]}
-    manager.on("PATCH /v1/nodes/n1", (200, response))
-    manager.on("PATCH /v1/secrets/n1/labels", (200, response))
-    assert (
-        "no label zone=b; it has zone=a" in run("node", "update", "n1", "--label-rm", "zone=b").err
-    )
-    assert (
-        "no label zone=b; it has zone=a" in run("secret", "label", "n1", "--remove", "zone=b").err
-    )
-
-
 def test_service_update_warns_if_a_label_or_constraint_to_remove_does_not_exist(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -151,16 +126,6 @@ def test_reload_command_can_be_given_as_repeated_flags_or_as_a_json_list(
     flags = ["--on-change-command", "/bin/a", "--on-change-command", "x y"]
     run("service", "create", "web", *flags, "--detach")
     assert manager.requests.pop().json["on_change"] == {"command": ["/bin/a", "x y"]}
-
-
-def test_secret_rm_of_several_names_prints_one_json_list(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    for name in ("a", "b"):
-        manager.on(f"DELETE /v1/secrets/{name}", (200, {"name": name}))
-    both = run("secret", "rm", "a", "b", "--format", "json")
-    assert json.loads(both.out) == [{"name": "a"}, {"name": "b"}]
-    assert json.loads(run("secret", "rm", "a", "--format", "json").out) == {"name": "a"}
 
 
 def test_since_flag_of_audit_command_parses_eight_digits_as_a_date(

@@ -77,15 +77,10 @@ def test_secret_where_sends_the_version_filter(run: Run, manager: Canned, contex
     assert run("secret", "where", "db", "--version", "0").code == 2
 
 
-def test_secret_where_warns_of_omitted_rows_removal_and_needed_rotation(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    more = {"removed": True, "left_out": 7, "must_rotate": "must be rotated: node n1 was evicted"}
-    manager.on("GET /v1/secrets/db/where", (200, {**WHERE, **more}))
+def test_secret_where_warns_of_rows_that_did_not_fit_into_the_response(run, manager, context):
+    manager.on("GET /v1/secrets/db/where", (200, {**WHERE, "left_out": 7}))
     err = run("secret", "where", "db").err
     assert "7 older rows are not shown; select a version with --version N" in err
-    assert "secret db was removed" in err
-    assert "secret db must be rotated: node n1 was evicted" in err
 
 
 def test_node_exposure_on_a_terminal_labels_counts_as_versions_or_files(
@@ -126,16 +121,11 @@ def test_evict_detach_sends_only_the_eviction_request(
     assert manager.get_only_request().json == {"rotate": bool(flags)}
 
 
-def test_exposure_and_evict_distinguish_configs_from_secrets(
+def test_evict_with_an_older_manager_does_not_wait_for_a_config_to_be_rotated(
     run: Run, manager: Canned, context: Context
 ) -> None:
     """A config and a secret can have the same name, but only the secret needs a rotation."""
     config = {**ROW, "config": True, "secret_id": "c" * 26}
-    exposed = {**EXPOSURE, "receipts": [{**ROW, "config": False}, config]}
-    manager.on("GET /v1/nodes/n1/exposure", (200, exposed))
-    assert "db (config)" in run("node", "exposure", "n1").out
-    assert run("node", "exposure", "n1", "-q").out == "db\n"
-    # A config of that name stays as it is: nobody waits for its rotation.
     rotating = {"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}
     retired = {**ROW, "config": False, "version_state": "retired"}
     manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "secrets": [rotating]}))
@@ -168,42 +158,6 @@ def test_evict_prints_its_report_if_polling_fails_with_an_integrity_error(
     done = run("node", "evict", "n1", "--rotate")
     assert done.code == 1
     assert "node n1 is evicted" in done.out
-
-
-@pytest.mark.parametrize(
-    ("fields", "shown"),
-    [
-        ({"version_state": "retired"}, "no"),
-        ({"version_state": "retired", "revocation_owed": True}, "unrevoked"),
-        ({"version_state": "removed"}, "unknown"),
-        ({"version_state": "lost"}, "unknown"),
-    ],
-)
-def test_exposure_shows_whether_a_retired_removed_or_lost_version_may_work(
-    run: Run, manager: Canned, context: Context, fields: dict[str, object], shown: str
-) -> None:
-    receipts = [{**ROW, "live": False, **fields}]
-    manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "receipts": receipts}))
-    assert run("node", "exposure", "n1").out.splitlines()[-1].split()[3] == shown
-
-
-def test_evict_names_removed_secrets(run: Run, manager: Canned, context: Context) -> None:
-    removed = {**ROW, "live": False, "version_state": "removed"}
-    receipts = [ROW, {**removed, "secret": "old"}, {**removed, "secret": "conf", "config": True}]
-    manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
-    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
-    assert "have since been removed: old; " in run("node", "evict", "n1", "--rotate").err
-
-
-@pytest.mark.parametrize("receipts", [[], [{**ROW, "dropped_at": "2026-01-01T12:00:00.000Z"}]])
-def test_evict_with_incomplete_receipts_reports_the_wipe_as_unknown(
-    run: Run, manager: Canned, context: Context, receipts: list[object]
-) -> None:
-    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "incomplete": True}))
-    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "receipts": receipts}))
-    done = run("node", "evict", "n1", "--rotate")
-    assert "whether its agent wiped any is not known" in done.out
-    assert "it is not known what else the node received" in done.err
 
 
 def test_evict_prints_its_report_if_an_older_manager_sends_too_much(

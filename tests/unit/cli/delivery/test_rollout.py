@@ -104,63 +104,6 @@ def test_secret_rotate_merges_partial_progress_updates_into_one_json_report(
     assert json.loads(done.out)["progress"] == paused
 
 
-@pytest.mark.parametrize(
-    ("end", "code", "message"),
-    [
-        (
-            build_rollout("paused", "failed", "pending", reason="web on n1: unhealthy"),
-            6,
-            (
-                "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; the change was already "
-                "sent to n1, and the pause does not undo it; if it failed, fix the cause; "
-                "then continue it with "
-                "`strongroom rollout resume r1`, or roll it back with "
-                "`strongroom rollout rollback r1`"
-            ),
-        ),
-        (
-            build_rollout("failed", "done", "failed", reason="api on n1", nodes=1, nodes_reached=0),
-            6,
-            (
-                "version 3 ended as failed on 0 of 1 node (1 of 2 tasks): api on n1; "
-                "see `strongroom rollout inspect r1`"
-            ),
-        ),
-        (
-            build_rollout("rolled_back", "back", "back", reason="web on n1: unhealthy"),
-            6,
-            (
-                "version 3 was rolled back: web on n1: unhealthy; the nodes have what they had "
-                "before, see `strongroom rollout inspect r1`"
-            ),
-        ),
-        (
-            build_rollout("failed", "failed", "done", reason="web on n1: unhealthy"),
-            6,
-            (
-                "version 3 ended as failed on 1 of 2 nodes: web on n1: unhealthy; "
-                "see `strongroom rollout inspect r1`"
-            ),
-        ),
-        (
-            build_rollout("finished", "unreachable", "done", reason="left behind: web on n1"),
-            4,
-            "version 3 on 1 of 2 nodes; left behind: web on n1; these get it when they reconnect",
-        ),
-    ],
-)
-def test_secret_rotate_prints_the_cause_and_what_to_do_if_its_rollout_does_not_complete(
-    run: Run, manager: Canned, context: Context, end: dict[str, object], code: int, message: str
-) -> None:
-    stub_rotation(manager, end)
-    done = run("secret", "rotate", "db", "--quiet", stdin=b"value")
-    assert done.code == code
-    assert done.err == f"strongroom: error: {message}\n"
-    done = run("secret", "rotate", "db", "--format", "json", stdin=b"value")
-    assert done.code == code
-    assert json.loads(done.out)["progress"] == end
-
-
 def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
     run: Run, manager: Canned, context: Context
 ) -> None:

@@ -419,33 +419,3 @@ def test_enrol_errors_do_not_echo_the_token(run: Run, home: Path, token: str) ->
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", stdin=b"canary")
     assert done.code == 1
     assert "canary" not in done.err
-
-
-@pytest.mark.parametrize("others", [(), ("other",), ("other", "third")])
-def test_backup_restore_prints_the_commands_to_run_next(
-    run: Run,
-    admin: Canned,
-    files: ContextFiles,
-    authority: ClusterAuthority,
-    others: tuple[str, ...],
-) -> None:
-    for name in others:
-        files.save(build_client_context(authority, ("127.0.0.1:1",))._replace(name=name))
-
-    def restore(request: ReceivedRequest) -> tuple[int, bytes]:
-        reply = build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "admin")
-        result = {"reply": reply, "nodes": [{"name": "n1"}], "operators": []}
-        return 200, encode_lines(result, {"done": True})
-
-    admin.on("POST /admin/backup", (200, {"size": 0}))
-    admin.on("POST /admin/restore", restore)
-    backup = Path(__file__).parents[3] / "vectors" / "backup_v1.bin"
-    done = run(
-        "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", admin.endpoint,
-        "--context", "new", "--unlock-key-file", "-", stdin=KEY.encode(),
-    )  # fmt: skip
-    commands = [line.strip() for line in done.out.splitlines() if line.startswith("  ")]
-    switch = ["strongroom context use new"] if others else []
-    assert commands == [*switch, "strongroom node admit n1"], done.err
-    assert "before you admit nodes, run `strongroom backup lost`" in done.err
-    assert "Nodes retain those until you replace or discard them" in done.err

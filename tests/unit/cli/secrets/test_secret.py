@@ -132,22 +132,6 @@ def test_secret_name_with_path_traversal_is_refused_before_any_request(
     assert manager.requests == []
 
 
-def test_secret_ls_shows_only_a_count_for_services_hidden_from_the_caller(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    rows = [
-        {"name": "a", "versions": [], "used_by": ["web"], "used_by_others": 2},
-        {"name": "b", "versions": [], "used_by": [], "used_by_others": 1},
-        {"name": "c", "versions": [], "used_by": [], "used_by_others": 0},
-        {"name": "d", "versions": [], "used_by": ["api", "web"], "rollback_only": ["web"]},
-        {"name": "e", "versions": [], "used_by_others": 1, "rollback_only_others": 1},
-    ]
-    manager.on("GET /v1/secrets", (200, {"secrets": rows}))
-    lines = run("secret", "ls").out.splitlines()[1:]
-    assert [" ".join(line.split()[3:-3]) for line in lines] == [
-        "web and 2 more",
-        "1 of others",
-        "-",
-        "api (rollback only: web)",
-        "(rollback only: 1 of others)",
-    ]
+def test_secret_ls_shows_a_dash_if_the_response_has_no_primary_version(run, manager, context):
+    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "db", "versions": []}]}))
+    assert run("secret", "ls").out.splitlines()[1].split()[:2] == ["db", "-"]

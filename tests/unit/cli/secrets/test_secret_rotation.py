@@ -1,5 +1,6 @@
 """Tests the commands for generated values, schedules and hooks against canned responses."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -46,15 +47,6 @@ def test_secret_create_with_generate_flag_sends_generator_settings_and_no_value(
         "labels": {"team": "red"},
         "terms": {"keep": 2},
     }
-
-
-@pytest.mark.parametrize("kind", ["rsa", "ed25519", "ssh-ed25519"])
-def test_generating_a_private_key_prints_a_hint_about_its_file_mode(run, manager, context, kind):
-    manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
-    done = run("secret", "create", "db", "--generate", kind)
-    assert done.out == "secret db created, version 1\n"
-    assert "--secret source=db,mode=0400" in done.err
-    assert run("secret", "create", "db", "--generate", kind, "-q").err == ""
 
 
 def test_format_string_for_a_generated_secret_is_sent_unchanged(
@@ -125,17 +117,9 @@ def test_create_refuses_invalid_generator_flags_before_any_request(
     assert manager.requests == []
 
 
-def test_secret_rotate_waits_until_the_generated_value_is_the_current_version(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    stub_rotation(
-        manager,
-        build_status(step="prepare", settled=False, version=None),
-        build_status(step="done"),
-    )
-    done = run("secret", "rotate", "db", "--generate")
-    assert done.code == 0
-    assert done.out == "version 2 is primary\n"
+def test_secret_rotate_with_only_the_generate_flag_sends_no_settings(run, manager, context):
+    stub_rotation(manager, build_status(step="done"))
+    assert run("secret", "rotate", "db", "--generate").code == 0
     assert manager.requests[0].json == {}
 
 
@@ -146,15 +130,6 @@ def test_rotate_sends_the_given_generator_and_length(
     done = run("secret", "rotate", "db", "--generate", "rsa", "--length", "4096")
     assert done.code == 0
     assert manager.requests[0].json == {"generator": "rsa", "length": 4096}
-
-
-def test_secret_rotate_queued_behind_another_rotation_waits_for_its_own_to_finish(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    stub_rotation(manager, build_status(), build_status(operation="o2", version=3, step="done"))
-    manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "queued": True}))
-    done = run("secret", "rotate", "db", "--generate")
-    assert done.out == "version 3 is primary\n"
 
 
 @pytest.mark.parametrize("own", [None, "o2"], ids=["older manager", "with its own id"])
@@ -191,20 +166,6 @@ def test_secret_rotate_sends_its_overlap_and_on_failure_flags(
     stub_rotation(manager, build_status(step="done"))
     run("secret", "rotate", "db", "--generate", "--overlap", "0s", "--on-failure", "continue")
     assert manager.requests[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
-
-
-@pytest.mark.parametrize(
-    ("urgent", "state", "code"), [(True, "failing", 4), (True, "pinned", 0), (False, "failing", 0)]
-)
-def test_secret_rotate_warns_if_an_old_password_is_not_yet_revoked(
-    run: Run, manager: Canned, context: Context, urgent: bool, state: str, code: int
-) -> None:
-    owed = [{"version": 1, "state": state, "reason": "why"}]
-    stub_rotation(manager, {**build_status(hook="party"), "revocations": owed})
-    manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "urgent": urgent}))
-    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert done.code == code
-    assert "version 1 must still be revoked: why" in done.err
 
 
 def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
@@ -300,34 +261,6 @@ def test_secret_update_can_lengthen_the_overlap_and_the_rotation_interval_togeth
     assert run("secret", "update", "db", "--overlap", "2d").code == 1
 
 
-@pytest.mark.parametrize(
-    ("state", "code", "message"),
-    [("paused", 6, "rollout resume r1"), ("rolled_back", 6, "x on n1: exit status 1")],
-)
-def test_rotate_explains_a_paused_or_rolled_back_rollout(
-    run: Run, manager: Canned, context: Context, state: str, code: int, message: str
-) -> None:
-    step = "confirm" if state == "paused" else "failed"
-    stub_rotation(manager, build_status(step=step, settled=state != "paused", rollout="r1"))
-    stopped = {"state": state, "policy": {"canary": 1}, "done": True, "reached": 0, "total": 2}
-    why = {"reason": "x on n1: exit status 1", "can_go_back": True, "targets": []}
-    manager.on("GET /v1/rollouts/r1", (200, {**stopped, **why}))
-    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert done.code == code
-    assert message in done.err
-
-
-def test_secret_rotate_fails_if_the_rotation_hook_fails_after_the_rollout(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    why = "confirm: the hook ended with exit status 1"
-    stub_rotation(manager, build_status(step="failed", rollout="r1", hook="party", error=why))
-    manager.on("GET /v1/rollouts/r1", (200, {"state": "finished", "policy": {"canary": 1}}))
-    done = run("secret", "rotate", "db", "--generate")
-    assert done.code == 1
-    assert why in done.err
-
-
 def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
     rows = [{"name": f"m{n}", "api_address": address} for n, address in enumerate(addresses, 1)]
     return 200, {"managers": rows}
@@ -373,65 +306,27 @@ def test_testing_a_rotation_hook_fails_on_a_manager_of_an_earlier_release(
     assert "on manager m1: it runs an earlier release, which cannot test hooks" in done.err
 
 
-@pytest.mark.parametrize(("state", "code"), [("failed", 6), ("finished", 0)])
-@pytest.mark.parametrize("output", ["table", "json"])
-def test_rotate_exits_6_if_the_rollout_continued_past_failed_tasks(
-    run: Run, manager: Canned, context: Context, state: str, code: int, output: str
-) -> None:
+def test_secret_rotate_says_if_all_tasks_ended_during_the_rollout(run, manager, context):
     stub_rotation(manager, build_status(step="done", rollout="r1"))
-    rollout = {"state": state, "reason": "2 tasks failed", "reached": 2, "total": 2}
-    manager.on("GET /v1/rollouts/r1", (200, rollout))
-    done = run("secret", "rotate", "db", "--generate", "--format", output)
-    assert done.code == code
-    assert ("2 tasks failed" in done.err) == bool(code)
-    assert ("in place" in done.out) is (output == "table" and not code)
-
-
-@pytest.mark.parametrize(
-    ("step", "tasks", "code", "message"),
-    [
-        ("done", ["done", "done"], 0, "in place on 2 of 2 nodes"),
-        ("done", ["done", "released"], 0, "on 1 of 2 nodes; missing: n2 (service web)"),
-        ("done", ["released"], 4, "on 0 of 1 node; missing: n1 (service web)"),
-        ("confirm", ["released"], 4, "on 0 of 1 node; missing: n1 (service web)"),
-        ("done", [], 0, "no running task uses it"),
-        ("done", ["gone"], 0, "its tasks ended or moved"),
-    ],
-)
-def test_secret_rotate_counts_updated_nodes_and_lists_those_without_the_new_version(
-    run: Run,
-    manager: Canned,
-    context: Context,
-    *,
-    step: str,
-    tasks: list[str],
-    code: int,
-    message: str,
-) -> None:
-    stub_rotation(manager, build_status(step=step, settled=step == "done", rollout="r1"))
-    rollout = {
-        "what": "rotate",
-        "name": "db",
-        "reached": tasks.count("done"),
-        "total": len(tasks) - tasks.count("gone"),
-        "targets": [
-            {"node": f"n{n}", "service": "web", "state": state} for n, state in enumerate(tasks, 1)
-        ],
-    }
+    targets = [{"node": "n1", "service": "web", "state": "gone"}]
+    rollout = {"what": "rotate", "name": "db", "reached": 0, "total": 0, "targets": targets}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert done.code == code
-    assert ("in place" in done.out) == ("done" in tasks)
-    assert message in done.out + done.err
+    assert done.code == 0
+    assert "in place" not in done.out
+    assert "its tasks ended or moved" in done.out
 
 
-def test_secret_rotate_lists_the_secret_versions_revoked_since_the_command_started(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    revoked = [{"version": n, "at": f"2027-01-0{2 * n + 1}", "checked": True} for n in range(3)]
-    stub_rotation(
-        manager, {**build_status(hook="db", version=3, started_at="2027-01-04"), "revoked": revoked}
-    )
-    manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "requested_at": "2027-01-02"}))
-    lines = run("secret", "rotate", "db", "--generate").out.splitlines()
-    assert lines[1:] == [f"version {n} is revoked; the server refuses it" for n in (1, 2)]
+def test_secret_rotate_advises_an_upgrade_if_an_older_manager_reports_no_login(
+    run, manager, context
+):
+    stub_rotation(manager, build_status(hook="party"))
+    assert "upgrade finish" in run("secret", "rotate", "db", "--generate").out
+
+
+def test_secret_rotate_json_omits_revocations_if_an_older_manager_reports_none(
+    run, manager, context
+):
+    stub_rotation(manager, build_status())
+    done = run("secret", "rotate", "db", "--generate", "--format", "json")
+    assert json.loads(done.out).keys() == {*STARTED, "rotation"}

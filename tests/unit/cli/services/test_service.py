@@ -408,3 +408,8 @@ def test_service_rollback_prints_no_diff_if_the_service_was_changed_again_meanwh
     done = run("service", "update", "web", "--rollback")
     assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
     assert done.err == ""
+
+
+def test_service_rm_succeeds_if_an_older_manager_cannot_list_lost_versions(run, manager, context):
+    manager.on("DELETE /v1/services/web", (200, {"name": "web"}))
+    assert run("service", "rm", "web").code == 0
