@@ -98,7 +98,8 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--on-change-timeout",
         type=arguments.duration,
         metavar="TIME",
-        help="timeout for the on-change signal or command (default: 10s)",
+        help="timeout for the on-change signal or command (default: 10s, also when an update "
+        "names a signal or command again)",
     )
     update_flags.add_policy_flags(parser, "update-")
 

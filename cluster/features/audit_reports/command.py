@@ -89,7 +89,10 @@ def add_commands(parser: arguments.Parser) -> None:
         "audit log.",
     )
     query.add_argument(
-        "--limit", type=arguments.positive, metavar="N", help="show only the first N entries"
+        "--limit",
+        type=arguments.positive,
+        metavar="N",
+        help="show only the first N entries (default: all)",
     )
     _add_filters(query)
     arguments.set_api_handler(query, _query, admin_socket=True)
