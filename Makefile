@@ -264,7 +264,7 @@ test-site: venv site ## Check the site's types and links, and search, copy and p
 	@$(PYTEST) $(call by_default,tests/site) $(ARGS)
 
 .PHONY: screenshots
-screenshots: venv tools ## Take the README's pictures of `strongroom ui` (needs chromium)
+screenshots: venv tools ## Take the manual's pictures of `strongroom ui` (needs chromium)
 	@$(PY) -m tests.screenshots
 
 .PHONY: recording
