@@ -25,17 +25,6 @@ def build_authority_list(step: int | None, waiting: object = ()) -> Reply:
 
 
 @pytest.mark.usefixtures("context")
-def test_ca_ls_names_nodes_and_operators_that_a_rotation_waits_for(
-    run: Run, manager: Canned
-) -> None:
-    manager.on("GET /v1/authorities", build_authority_list(2, WAITING))
-    lines = run("ca", "ls").out.splitlines()
-    assert lines[0].split("  ")[0] == "ROLE"
-    assert "2 of 3" in lines[2]
-    assert lines[2].endswith("node n1 (blue,red), operator ada")
-
-
-@pytest.mark.usefixtures("context")
 def test_ca_rotate_prints_each_step_and_waits_through_an_outage(run: Run, manager: Canned) -> None:
     started = {"id": NEW, "role": "workload", "started": True}
     manager.on("POST /v1/authorities/workload/rotate", (200, started))

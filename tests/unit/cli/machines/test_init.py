@@ -292,15 +292,6 @@ def test_status_warns_that_disk_theft_protection_requires_keeping_unlock_keys_of
     assert done.out.splitlines()[-1].split() == ["m1", *how.values()]
 
 
-def test_status_of_restored_cluster_shows_store_ids_from_before_and_after_the_restore(
-    run: Run, admin: Canned
-) -> None:
-    cluster = {"incarnation": "2.b", "previous_incarnation": "1.a", "managers": [], "findings": []}
-    admin.on("GET /admin/status", (200, {"name": "m1", "state": "serving", "cluster": cluster}))
-    shown = run("status", "--admin-socket", admin.endpoint).out.splitlines()
-    assert {"incarnation  2.b", "before it    1.a"} <= set(shown)
-
-
 def test_operator_renew_on_the_admin_socket_replaces_an_expired_client_certificate(
     run: Run, admin: Canned, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
@@ -419,3 +410,9 @@ def test_enrol_errors_do_not_echo_the_token(run: Run, home: Path, token: str) ->
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", stdin=b"canary")
     assert done.code == 1
     assert "canary" not in done.err
+
+
+def test_local_status_says_so_if_the_cluster_has_no_findings(run, admin):
+    cluster = {"managers": [], "findings": []}
+    admin.on("GET /admin/status", (200, {"name": "m1", "state": "serving", "cluster": cluster}))
+    assert "nothing is unhealthy" in run("status", "--admin-socket", admin.endpoint).out

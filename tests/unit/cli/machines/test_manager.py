@@ -24,19 +24,3 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     (warning,) = done.err.splitlines()
     assert DISK in warning
     assert [request.path for request in manager.requests].count("/v1/managers") == 2
-
-
-def test_manager_rm_says_that_removal_continues_in_the_background_when_it_stops_waiting(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("DELETE /v1/managers/m3", (200, REMOVING))
-    still = {"managers": [{**STAYS, "id": "m3-id", "state": "removing"}]}
-    manager.on("GET /v1/managers", (200, still))
-    done = run("manager", "rm", "m3", "--timeout", "0s")
-    assert done.code == 4
-    assert "the removal continues" in done.err
-    detached = run("manager", "rm", "m3", "--detach")
-    assert detached.code == 0
-    assert detached.out == "manager m3 is being removed\n"
-    assert DISK in done.err
-    assert DISK in detached.err

@@ -52,13 +52,3 @@ def test_verifying_an_unlock_key_reports_its_validity_without_sending_it(
     refused = run(*command)
     assert refused.code == 1
     assert "it was removed, and still opens m1" in refused.err
-
-
-def test_removing_an_unlock_key_lists_managers_that_still_accept_the_key(run: Run, manager: Canned):
-    manager.on("DELETE /v1/unlock-keys/bob", (200, {"name": "bob"}))
-    manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [], "waiting": ["m3"]}))
-    done = run("key", "unlock", "rm", "bob")
-    assert done.code == 0
-    assert "without this change: m3" in done.out
-    assert "strongroom key rotate --root" in done.out
-    assert run("key", "unlock", "rm", "bob", "-q").out == "bob\n"

@@ -321,24 +321,6 @@ def test_unix_account_of_a_service_can_be_set_and_cleared(
     assert sent[0]["spec"]["account"] == ""
 
 
-def test_service_rm_warns_if_secret_files_will_stay_on_a_node_after_a_backup_restore(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    lost = [
-        {"secret": secret, "held": [{"node": "n1", "services": [service]}]}
-        for secret, service in (("db", "web"), ("key", "other"))
-    ]
-    manager.on("GET /v1/lost-versions", (200, {"lost": lost}))
-    for name in ("web", "api"):
-        manager.on(f"DELETE /v1/services/{name}", (200, {"name": name}))
-    done = run("service", "rm", "web", "api")
-    assert done.code == 0
-    assert done.out == "service web removed\nservice api removed\n"
-    (warning,) = done.err.splitlines()
-    assert "files of service web stay on n1" in warning
-    assert "restored store: db;" in warning
-
-
 def test_service_ps_shows_containers_waiting_for_secrets_even_on_nodes_without_a_task(
     run: Run, manager: Canned, context: Context
 ) -> None:

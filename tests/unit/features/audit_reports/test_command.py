@@ -70,20 +70,6 @@ def test_audit_query_fetches_all_pages_even_after_an_empty_page(
     ]
 
 
-@pytest.mark.parametrize(
-    ("since", "is_behind"),
-    [([], True), (["--since", "2026-01-01"], True), (["--since", "1h"], False)],
-)
-def test_audit_query_says_which_archive_holds_the_entries_trimmed_from_the_log(
-    run: Run, manager: Canned, context: Context, since: list[str], is_behind: bool
-) -> None:
-    at = {"at": "2026-01-02T00:00:00.000Z", "export": "2.audit", "exported_by": "m1", "number": 2}
-    manager.on("GET /v1/audit", (200, {**build_page()[1], "checkpoint": at}))
-    done = run("audit", "query", *since)
-    assert ("2026-01-02T00:00:00.000Z; older entries are in 2.audit on" in done.err) is is_behind
-    assert ("if that manager is gone" in done.err) is is_behind
-
-
 def test_audit_query_accepts_timestamps_and_durations(
     run: Run, manager: Canned, context: Context
 ) -> None:

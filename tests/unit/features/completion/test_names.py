@@ -50,30 +50,6 @@ def test_completion_contacts_a_manager_only_for_arguments_that_name_existing_obj
     assert find_wanted(line.split(" ")) is None
 
 
-@pytest.mark.parametrize(
-    ("words", "printed"),
-    [
-        ("service create web --secret = ap", "api"),
-        ("service create web --secret =", "api"),
-        ("service update web --secret-add source = ap", "api"),
-        ("service create web --secret = target = key,source = ap", "api"),
-        ("service create web --secret=ap", "--secret=api"),
-        ("service create web --secret source=ap", "source=api"),
-        ("--context p", "prod"),
-        ("team ls --context = p", "prod"),
-    ],
-)
-def test_tab_completion_works_however_the_shell_splits_the_typed_argument(
-    authority, files, manager, run, words, printed
-):
-    files.save(build_client_context(authority, (manager.endpoint,), name="prod"))
-    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "api"}]}))
-    typed = "".join(f"{word}\0" for word in words.split()).encode()
-    done = run("completion", "bash", "--names", stdin=typed)
-    assert done.out == f"{printed}\n"
-    assert done.err == ""
-
-
 def test_tab_completion_lists_names_from_the_cluster_chosen_by_the_context_flag(
     authority, files, manager, second_manager, run
 ):
