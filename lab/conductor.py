@@ -241,7 +241,7 @@ def _run_step(
     if reasons := _list_reasons(lab.narrator.observations[earlier:]):
         if step.expected:
             lab.narrator.say(f"Expected result: {step.expected}")
-        lab.narrator.say(f"To see it later, {advise(reasons, lab.storage, scenario.arguments)}.")
+        lab.narrator.say(f"To see the rest, {advise(reasons, lab.storage, scenario.arguments)}.")
     if sequel := step.sequel:
         lab.narrator.continue_step(sequel.title, sequel.choose_text(lab.capabilities, lab.storage))
         _run_step(lab, scenario, sequel, predictions, condensed=condensed)

@@ -21,7 +21,7 @@ from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, Service, Step
 from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
 from strongroom.lab.terminal.shell import Done
 
-NOT_SHOWN = {"blue was sent a signal"}
+NOT_SHOWN = {"a signal tells blue of the change"}
 """The checks that the tour reports as NOT SHOWN, because they cannot run in containers."""
 _ATTACKER = ("python3", "-I", "/app/attacker.py")
 _FLAGS = {"nosuid", "nodev", "noexec", "noswap"}

@@ -10,11 +10,15 @@ import shlex
 import shutil
 import sys
 import sysconfig
+from contextvars import ContextVar
 from importlib.util import find_spec
 from pathlib import Path
 
 STARTED_BY = "STRONGROOM_LAB_STARTED_BY"
 """The environment variable that the Makefile sets to `make` when it starts the lab."""
+
+CHOSEN_DIRECTORY: ContextVar[Path | None] = ContextVar("CHOSEN_DIRECTORY", default=None)
+"""The lab's directory, unless it is the default one. Suggested commands repeat it."""
 
 _OLDEST_MINOR = 11
 _COMMAND = re.compile(r"`strongroom lab(?: ([^`]+))?`")
@@ -109,11 +113,20 @@ def format_make_command(arguments: str) -> str:
     return f'make lab ARGS="{arguments}"' if arguments else "make lab"
 
 
+def add_directory(arguments: str) -> str:
+    """Append this lab's `--directory` to `arguments`, if their command uses a directory."""
+    directory = CHOSEN_DIRECTORY.get()
+    if directory is None or re.search(r"^class|^bundle|--list|--directory", arguments):
+        return arguments
+    return f"{arguments} --directory {shlex.quote(str(directory))}".lstrip()
+
+
 def format_command(arguments: str = "", *, as_root: bool = False) -> str:
     """Return the command line that the user should type to run the lab with `arguments`.
 
     The command uses `make lab` if `make` started the current lab, and `strongroom lab` otherwise.
     """
+    arguments = add_directory(arguments)
     if is_started_by_make():
         command = format_make_command(arguments)
     else:

@@ -127,7 +127,9 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(new))
     lab.narrator.observe(_STILL_ROTATES, seen=in_place)
     if lab.capabilities.why_no_isolation:
-        lab.narrator.not_shown("blue was sent a signal", lab.capabilities.why_no_isolation)
+        lab.narrator.not_shown(
+            "a signal tells blue of the change", lab.capabilities.why_no_isolation
+        )
         return
     blue = lab.processes[BLUE.name]
     lab.wait_until("blue has the signal", lambda: "blue: it changed" in blue.last_lines(), "blue")

@@ -106,7 +106,7 @@ STEP = Step(
     text_on_sqlite="""One manager, m1, keeps the secrets. On each of two nodes, an agent fetches
     secrets from it. To join, a machine needs a token from you.""",
     question=Question(
-        "Manager m2 joins with its token. Can m3 join with a copy of it?",
+        "A manager joins with its token. Can another join with a copy of it?",
         choices=("yes", "no"),
         answer="no",
         evidence=(_COPY_IS_REFUSED,),

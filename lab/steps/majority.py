@@ -48,7 +48,7 @@ STEP = Step(
     _run,
     (*MANAGERS, *NODES, "red"),
     question=Question(
-        "What still works?",
+        "What still works: reading secrets, rotating them, or nothing?",
         choices=("nothing", "only reading secrets", "reading and rotating"),
         answer="only reading secrets",
         evidence=(_IS_REFUSED, STILL_READS),

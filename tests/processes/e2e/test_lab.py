@@ -210,7 +210,8 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
         assert re.search(evidence, join_lines(" ".join(shown))), screen
         assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
     assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
-    assert "`strongroom lab task leaked-password`" in seen.rpartition("── ")[2]
+    first_task = f"`strongroom lab task leaked-password --directory {place.layout.state}`"
+    assert first_task in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
     assert [mask_durations(text).rstrip() for text in printed] == [
         mask_durations(output).rstrip() for _command, output in list_tutorial_commands()
@@ -298,7 +299,7 @@ def test_lab_started_by_make_suggests_make_commands(place: LabSandbox) -> None:
         ["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")]
     )
     assert done.returncode == 1
-    assert '`make lab ARGS="task leaked-password"`' in done.stdout
+    assert f'`make lab ARGS="task leaked-password --directory {place.layout.state}"`' in done.stdout
     assert "the exercise is not solved; make prints it as `Error 1`" in done.stdout
     assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 
@@ -308,7 +309,7 @@ def test_lab_shell_requires_a_running_lab_and_a_known_service(place: LabSandbox)
     unrelated = run_to_completion(place.command("shell", "purple"))
     assert down.returncode == UNUSABLE
     assert unrelated.returncode == UNUSABLE
-    assert "no lab is up; start one with `strongroom lab`" in down.stderr
+    assert "no lab is up; start one with `strongroom lab --directory " in down.stderr
     assert (
         "there is no service 'purple' in the lab; there are red, blue, twitter" in unrelated.stderr
     )

@@ -70,7 +70,7 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [6, 6, 4]
     assert list_named_ideas(seen) == set(Idea)
     for screen in split_steps(seen):
-        assert ("To see it later" in screen) is ("NOT SHOWN" in screen), screen
+        assert ("To see the rest" in screen) is ("NOT SHOWN" in screen), screen
     assert "unshare" not in seen
     assert account.find_leftovers() == []
 

@@ -303,6 +303,6 @@ def test_lab_task_command_refuses_a_missing_unknown_or_stopped_exercise(place: L
     unknown = run_to_completion(place.command("task", "nonsense"))
     nameless = run_to_completion(place.command("task"))
     assert {result.returncode for result in (down, unknown, nameless)} == {UNUSABLE}
-    assert "no exercise is running; start one with `strongroom lab task NAME`" in down.stderr
+    assert "no exercise is running; start one with `strongroom lab task NAME --dir" in down.stderr
     assert f"there is no exercise 'nonsense'; there are {TASKS[0].name}, " in unknown.stderr
     assert "name an exercise; `strongroom lab task --list` lists them" in nameless.stderr

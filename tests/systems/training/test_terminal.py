@@ -51,9 +51,10 @@ def build_start_command(place: LabSandbox, name: str) -> str:
 def test_solved_exercise_prints_the_commands_that_start_the_next_exercise(place, terminal) -> None:
     enter(terminal, build_start_command(place, FIRST.name), INSIDE)
     (place.root / "solution").write_text(FIRST.solution)
-    *_, verdict, advice = enter(terminal, f"bash {place.root}/solution; check", INSIDE).splitlines()
-    assert verdict.startswith("Solved. Type `exit`")
-    assert f"`strongroom lab task {SECOND.name}`" in advice
+    shown = enter(terminal, f"bash {place.root}/solution; check", INSIDE)
+    _, verdict, advice = shown.rpartition("\nSolved. Type `exit`")
+    assert verdict, shown
+    assert f"`strongroom lab task {SECOND.name} --directory {place.layout.state}`" in advice
     assert "Type `exit`" not in enter(terminal, "check | cat", INSIDE)
 
     for early in (build_start_command(place, SECOND.name), shlex.join(place.command("reset"))):

@@ -1,9 +1,12 @@
-"""Tests that the lab suggests a flag for another path when the checkout is not writable."""
+"""Tests that the lab suggests commands that work when the checkout is not writable."""
+
+import shlex
 
 import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.lab import command_line
+from strongroom.lab.terminal.shell import LabError
 
 
 @pytest.mark.parametrize(
@@ -24,3 +27,16 @@ def test_lab_suggests_a_workaround_if_the_repository_is_not_writable(
     monkeypatch.setattr(command_line, "_run", refuse)
     assert main(["lab"]) == command_line.UNUSABLE
     assert capsys.readouterr().err.endswith(f"{advice}\n")
+
+
+@pytest.mark.parametrize("words", ["", " --verbose", " task rotate", " shell red"])
+def test_suggested_command_uses_the_same_directory(words, tmp_path, monkeypatch, capsys):
+    def suggest(_arguments, layout):
+        used.append(layout.state)
+        raise LabError(f"run `strongroom lab{words}`")
+
+    used = []
+    monkeypatch.setattr(command_line, "_run", suggest)
+    main(["lab", "--directory", str(tmp_path / "my lab")])
+    main(shlex.split(capsys.readouterr().err.split("`")[1])[1:])
+    assert used == [tmp_path / "my lab"] * 2
