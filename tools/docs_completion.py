@@ -41,7 +41,7 @@ _strongroom() {
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
     if [[ $previous == --context || $previous == --service ||
-        $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* &&
+        $path =~ ^strongroom\ (secret|config|service|node|team)\  && $current != -* &&
         -z ${_strongroom_choices["$path $previous"]-} ]]; then
         mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
             timeout 0.9 "${program%-agent}" completion bash --names 2>/dev/null)
@@ -62,7 +62,7 @@ _strongroom_complete() {
     done
     [[ $current == --*=* ]] && previous=${current%%=*} lead=$previous= current=${current#*=}
     if [[ $previous == --(context|service) ||
-        $path_ == "strongroom "(secret|config|service|node)" "* && $current != -* &&
+        $path_ == "strongroom "(secret|config|service|node|team)" "* && $current != -* &&
         -z ${_strongroom_choices[$path_ $previous]} ]]; then
         found=(${(f)"$(printf '%s\0' "${(@)words[2,CURRENT]}" |
             timeout 0.9 "${program%-agent}" completion zsh --names 2>/dev/null)"})
@@ -97,7 +97,7 @@ function __strongroom_complete
     else if string match -qr -- '^-[^=]*$' "$current"
         __strongroom_words $path
     else if contains -- $previous --context --service
-        or string match -qr '^strongroom (secret|config|service|node) ' -- $path
+        or string match -qr '^strongroom (secret|config|service|node|team) ' -- $path
         set -l program (string replace -r '^~' $HOME -- $words[1] |
             string replace -r -- '-agent$' '')
         printf '%s\0' $words[2..-1] "$current" |

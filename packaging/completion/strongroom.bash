@@ -349,7 +349,7 @@ _strongroom() {
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
     if [[ $previous == --context || $previous == --service ||
-        $path =~ ^strongroom\ (secret|config|service|node)\  && $current != -* &&
+        $path =~ ^strongroom\ (secret|config|service|node|team)\  && $current != -* &&
         -z ${_strongroom_choices["$path $previous"]-} ]]; then
         mapfile -t COMPREPLY < <(printf '%s\0' "${COMP_WORDS[@]:1:COMP_CWORD}" |
             timeout 0.9 "${program%-agent}" completion bash --names 2>/dev/null)

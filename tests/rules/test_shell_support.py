@@ -133,7 +133,7 @@ def test_shell_completion_gives_up_silently_if_strongroom_hangs(
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize(
-    "words", ["secret create", "secret rotate db --overlap", "team rm", "lab task --student"]
+    "words", ["secret create", "secret rotate db --overlap", "token rm", "lab task --student"]
 )
 def test_only_files_are_offered_for_a_value_that_is_not_known(root, program, shell, words):
     program.write_text("#!/bin/sh\n")

@@ -17,8 +17,8 @@ examples:
   zsh, in a directory of $fpath:       strongroom completion zsh > ~/.zfunc/_strongroom
   fish:  strongroom completion fish > ~/.config/fish/completions/strongroom.fish
 
-Names of secrets, configs, services and nodes are completed if a manager answers
-within a second.
+Names of secrets, configs, services, nodes and teams are completed if a manager
+answers within a second.
 """
 
 

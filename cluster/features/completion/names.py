@@ -15,11 +15,11 @@ from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.context_files import ContextFiles, Seen, read_settings
 from strongroom.cluster.client.output import say
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.protocol.api import configs, nodes, secrets, services
+from strongroom.cluster.protocol.api import configs, nodes, secrets, services, teams
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_name
 
-_KINDS: Final = ("secret", "config", "service", "node")
+_KINDS: Final = ("secret", "config", "service", "node", "team")
 _EQUALS: Final = re.compile(r"\0?([=:])\0?")
 """Matches `=` and `:`, which bash splits off as separate words."""
 _SOURCE: Final = re.compile(r"(?:.*,)?(?:source|src)=")
@@ -139,6 +139,8 @@ def _fetch_names(files: ContextFiles, wanted: Wanted) -> Iterator[str]:
         case "service":
             for of_services in pages(services.list_services()):
                 yield from (service["name"] for service in of_services["services"])
+        case "team":
+            yield from (team["name"] for team in connection.send(teams.list_teams())["teams"])
         case _:
             for of_nodes in pages(nodes.list_nodes()):
                 yield from (node["name"] for node in of_nodes["nodes"])

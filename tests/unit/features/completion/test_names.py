@@ -42,7 +42,8 @@ def test_tab_completion_infers_which_kind_of_object_to_list_from_the_typed_words
         "service update web ",
         "service update web --secret source = db,target = d",
         "node evict --admin-socket /a.sock ",
-        "team rm ",
+        "team create ",
+        "token rm ",
         "",
     ],
 )
