@@ -38,15 +38,20 @@ def ask(socket: str, operation: str, name: str | None = None) -> bytes:
     try:
         return call(socket, operation, name)
     except (Refused, OSError, ValueError) as error:
-        raise CallFailed(_report(error, socket)) from None
+        raise CallFailed(_report(error, socket, operation)) from None
 
 
-def _report(error: Exception, socket: str) -> int:
+def _report(error: Exception, socket: str, operation: str) -> int:
     """Print why a request to `socket` failed, and return the exit code."""
     from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, code_of, fail
     from strongroom.cluster.host.platform import advise_on_unit
 
     match error:
+        case Refused() if operation == "get" and str(error).startswith("not permitted, or "):
+            command = "strongroom service update SERVICE --secret-add NAME"
+            return fail(
+                f"{error}; if the service lacks the secret, run `{command}`", code_of(error.code)
+            )
         case Refused():
             return fail(str(error), code_of(error.code))
         case FileNotFoundError():

@@ -77,9 +77,13 @@ def print_problem(message: str) -> None:
 
 
 def warn(message: str) -> None:
-    """Print a line on standard error."""
-    clear_progress()
-    sys.stderr.write(f"strongroom: {printable(message)}\n")
+    """Print a line on standard error. If it is too long for a terminal, wrap it like an error."""
+    line = f"strongroom: {printable(message)}"
+    if sys.stderr.isatty() and len(line) > terminal_width(sys.stderr):
+        print_problem(message)
+    else:
+        clear_progress()
+        sys.stderr.write(f"{line}\n")
 
 
 def say(line: str) -> None:

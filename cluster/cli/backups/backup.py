@@ -268,7 +268,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
     cover = read_covers(paths)[-1]
     shown = {
         **_describe_head(cover.head),
-        "opened_by": opened_by(cover.slots),
+        "opens_with" if output.is_for_people(args) else "opened_by": opened_by(cover.slots),
         "verified": key is not None,
     }
     if key is None:

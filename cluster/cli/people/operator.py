@@ -14,7 +14,7 @@ from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_rows
-from strongroom.cluster.client.output import print_result, say, warn
+from strongroom.cluster.client.output import is_for_people, print_result, say, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import operators as api
 
@@ -143,12 +143,20 @@ def _add(args: Namespace) -> int:
     else:
         draft = api.OperatorDraft(name=args.name, role=args.role, labels=dict(args.label))
         request, undo = api.add_operator(body=draft), f"strongroom operator rm {args.name}"
-    return deliver_token(
+    code = deliver_token(
         args,
         lambda: connection.send(request),
         lambda operator: operator.get("token_expires_at"),
         undo,
     )
+    if is_for_people(args):
+        file = "" if args.output in {None, "-"} else " --token-file FILE"
+        again = ", with --again if they still have their context" if args.again else ""
+        warn(
+            f"give the token and a manager's address to {args.name}; on their own machine or "
+            f"account, they run `strongroom operator enrol --manager HOST{file}`{again}"
+        )
+    return code
 
 
 def _list(args: Namespace) -> None:

@@ -157,7 +157,10 @@ class Parser(argparse.ArgumentParser):
 
         flag = next((word.partition("=")[0] for word in extra if _is_flag(word)), None)
         if flag is None:
-            self.error(f"too many arguments{advise_on_habit(self.prog, '...')}")
+            message = f"too many arguments{advise_on_habit(self.prog, '...')}"
+            if message.endswith("`"):  # another command is advised, so this one's help is no use
+                raise SystemExit(complain(message, ExitCode.USAGE))
+            self.error(message)
         accepted = (action for action in self.actions if not isinstance(action, _Refused))
         known = [name for action in accepted for name in action.option_strings]
         advice = advise_on_habit(self.prog, flag) or suggestions.describe_suggestions(

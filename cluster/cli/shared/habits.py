@@ -3,8 +3,8 @@
 from typing import Final
 
 _READ: Final = (
-    "no command prints a value to operators: use `strongroom secret inspect NAME` for its "
-    "versions; a service reads its file, or runs `strongroom-agent get NAME`"
+    "no command prints a value to operators: read it through a service, as in "
+    "docs/how-to/secrets.md#read-a-value"
 )
 _WRITE: Final = (
     "use `strongroom secret create NAME`, or for a new value `strongroom secret rotate NAME`"
@@ -95,7 +95,8 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
         for verb in ("create", "rotate")
         for word in ("...", "--file", "--from-file", "--from-literal", "--value")
     ),
-    f"this command changes a secret's settings; {_WRITE}": ("secret update ...",),
+    "this command changes a secret's settings; for a new value, use "
+    "`strongroom secret rotate NAME FILE`": ("secret update ...",),
 }
 HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed in habits}
 """Maps a command or flag of another tool, such as `kv get`, to advice on what to use instead."""

@@ -299,7 +299,12 @@ def _query(args: Namespace) -> None:
         if number == args.limit:
             break
     if not number:
-        warn("no entry matches; for examples of callers and actions, see `strongroom audit tail`")
+        advice = "for examples of callers and actions, see `strongroom audit tail`"
+        if args.resource and "/" not in args.resource:
+            advice = "write an object with its kind, such as secret/NAME or service/NAME"
+        if args.refused:
+            advice = f"a refusal can take about 15 seconds to appear; {advice}"
+        warn(f"no entry matches; {advice}")
 
 
 def _print_legend(args: Namespace) -> None:

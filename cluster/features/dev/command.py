@@ -12,6 +12,7 @@ from strongroom.cluster.client.output import ExitCode, complain
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.ids import check_service_name
 from strongroom.cluster.protocol.parsing import flag
+from strongroom.cluster.protocol.printable import fit_error
 
 if TYPE_CHECKING:
     from strongroom.cluster.features.dev.cluster import DevCluster
@@ -101,12 +102,12 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
             f"Files of services: ${dev_paths.VARIABLE}/{dev_paths.SECRETS}/SERVICE/",
         ]
         if warning := describe_other_port(cluster.page_address, os.environ):
-            lines.append(warning)
+            lines += fit_error(warning, sys.stderr).splitlines()
     is_swapped = cluster.is_swappable and bool(active_swaps())
     if warning := describe_missing_isolation(
         cluster.isolation, cluster.obstacle, is_swapped=is_swapped
     ):
-        lines.append(warning)
+        lines += fit_error(warning, sys.stderr).splitlines()
     if not args.quiet and sys.stderr.isatty():
         if docker_exec := format_docker_exec():
             lines += ["A second terminal must first enter this container:", f"  {docker_exec}"]
@@ -129,7 +130,7 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
         return ""
     return (
         "The port in STRONGROOM_UI_PORT is not available, so a browser outside a container cannot "
-        "reach this page. End the other lab, exercise or `strongroom dev` first."
+        "reach this page. End the other lab, exercise or temporary cluster first."
     )
 
 

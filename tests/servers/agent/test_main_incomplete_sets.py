@@ -65,7 +65,7 @@ async def test_agent_refuses_exec_and_docker_swarm_requests_while_secret_files_a
         async with run_agent(config, clock):
             await poll_until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
-            assert "see `strongroom service ps " in await try_exec(run_dir, "rde")
+            assert "`strongroom service ls`" in await try_exec(run_dir, "rde")
             manager.grants_leases = False
             clock.advance(120.0)
             await poll_until(lambda: not leased.exists())
@@ -112,7 +112,9 @@ async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run
             stderr = await try_exec(run_dir, wait="0.3")
             assert "see `strongroom service ps " in stderr
             assert stderr.count(failure) == 2, "when the wait begins, and when it ends"
-            assert "is not placed" in await try_exec(run_dir, "rde")
+            misspelt = await try_exec(run_dir, "rde")
+            assert "is not placed" in misspelt
+            assert "service ps" not in misspelt
             assert failure in await fetch_swarm_error(config, "a")
             export = await start_agent_command("export", "red", "--run-dir", str(run_dir))
             done = await wait_for_exit(export)

@@ -125,6 +125,7 @@ def shell() -> Iterator[Shell]:
         shell.ok("node", "evict", "n1", "--rotate")
         shell.arguments = {
             "paused": paused,
+            "join": f"127.0.0.1:{cluster.managers[0].join_port}",
             "socket": str(cluster.managers[0].admin_socket),
             "ready_at": cluster.members.clock.now().isoformat(),
         }
@@ -221,6 +222,7 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
         ("team inspect", r"^grants: +team=shop:control, tier=web:use$"),
         ("audit query", r" manager/m1 "),
         ("audit verify", r"^verdict +OK, "),
+        ("backup verify", r"^opens with: "),
         ("ca ls", r"\AROLE .* ID$"),
         ("events", r"secret db updated by operator/admin: version from 2 to 1"),
         ("secret where", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
@@ -229,3 +231,12 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
 )
 def test_terminal_output_has_readable_summaries_and_dates(shell: Shell, command: str, pattern: str):
     assert re.search(pattern, "\n".join(shell.screen(command)), re.MULTILINE)
+
+
+def test_operator_add_on_a_terminal_advises_a_command_that_enrols(shell: Shell, capsys) -> None:
+    token = str(shell.home / "bob.token")
+    with capture_screen(**shell.env):
+        assert main(["operator", "add", "bob", "--role", "member", "--output", token]) == 0
+    _, *words = capsys.readouterr().err.split("`")[1].split()
+    values = {"HOST": shell.arguments["join"], "FILE": token}
+    assert "enrolled as bob" in shell.ok(*map(values.get, words, words), "--context", "bob")

@@ -4,8 +4,10 @@ import sys
 
 import pytest
 
+from strongroom.agent.cli.exec import execute
 from strongroom.agent.cli.main import main as run_agent
 from strongroom.agent.programs import launch
+from strongroom.cluster.client.output import warn
 
 
 def use_terminal(monkeypatch, *streams):
@@ -60,3 +62,33 @@ def test_error_of_exec_is_laid_out_on_a_terminal(capfd, monkeypatch):
     use_terminal(monkeypatch, sys.stderr)
     launch.complain("see `strongroom status`")
     assert capfd.readouterr().err == "strongroom-agent exec: see\n    strongroom status\n"
+
+
+@pytest.mark.parametrize(
+    ("warning", "shown"),
+    [
+        ("  a   b `strongroom status`", "  a   b `strongroom status`"),
+        (f"open http://{'a-b/' * 20} now", f"open\nhttp://{'a-b/' * 20}\n  now"),
+        (
+            "the remaining managers tolerate no failure; see `strongroom status`",
+            "the remaining managers tolerate no\n  failure; see\n    strongroom status",
+        ),
+    ],
+)
+def test_only_a_long_warning_is_wrapped_and_only_between_words(capsys, monkeypatch, warning, shown):
+    use_terminal(monkeypatch, sys.stderr)
+    warn(warning)
+    assert capsys.readouterr().err == f"strongroom: {shown}\n"
+
+
+def test_secret_update_with_a_file_advises_only_rotate(run):
+    done = run("secret", "update", "db", "app.sh")
+    assert done.code == 2
+    assert done.err.split("`")[1::2] == ["strongroom secret rotate NAME FILE"]
+
+
+def test_exec_without_root_or_cluster_advises_dev(capsys, monkeypatch):
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.delenv("STRONGROOM_DEV", raising=False)
+    assert execute(None) == 2
+    assert "run `strongroom dev`" in capsys.readouterr().err

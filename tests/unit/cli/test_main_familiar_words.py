@@ -29,7 +29,7 @@ SERVICES: dict[str, Any] = {
         ("secret delete x", "did you mean `rm`?"),
         ("secret remove x", "did you mean `rm`?"),
         ("secret rotat x", "did you mean `rotate`?"),
-        ("secret get x", "`strongroom secret inspect NAME`"),
+        ("secret get x", "secrets.md#read-a-value"),
         ("secret put x", "`strongroom secret create NAME`"),
         ("service scale web=2", "`strongroom service update NAME --replicas N`"),
         ("node ps n1", "`strongroom service ps SERVICE`"),

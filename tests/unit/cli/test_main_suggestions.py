@@ -107,7 +107,7 @@ def test_suggested_subcommand_is_never_the_opposite_of_what_the_user_entered(com
         ("team update blue --revoke a=b", "--no-grant KEY=VALUE"),
         ("login", "`strongroom operator login`"),
         ("exec web", "`strongroom-agent exec --service NAME -- CMD`"),
-        ("kv get db", "`strongroom-agent get NAME`"),
+        ("kv get db", "secrets.md#read-a-value"),
         ("kv put db", "`strongroom secret create NAME`"),
         ("operator unseal", "`strongroom unlock`"),
         ("service create --name web", "`strongroom service create NAME`"),

@@ -316,9 +316,10 @@ def _check_inserted(
                 "insert a config that was created without --template"
             )
     if missing:
+        in_update = " ".join(flag.replace(" ", "-add ", 1) for flag in missing)
         raise InvalidReference(
             f"config {template.name!r} inserts secrets or configs that the service does not have; "
-            f"add {' '.join(missing)} (in an update --secret-add and --config-add)"
+            f"add {' '.join(missing)} (in an update: {in_update})"
         )
 
 

@@ -119,6 +119,7 @@ async def test_get_command_exits_3_for_a_secret_that_the_service_does_not_have(
     assert done.code == 3
     assert done.stdout == ""
     assert done.stderr.startswith("strongroom-agent: not permitted, or there is no such object")
+    assert "`strongroom service update SERVICE --secret-add NAME`" in done.stderr
 
 
 async def test_get_command_exits_3_on_the_socket_of_another_service(node: Node) -> None:

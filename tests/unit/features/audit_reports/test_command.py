@@ -11,6 +11,7 @@ from strongroom.cluster.features.audit_reports import command as audit
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
+from tests.harness.fakes.screen import capture_screen
 from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run, admin, authority, context, files, home, manager, run
 
@@ -268,3 +269,27 @@ def test_archive_is_exported_completely_or_not_at_all(
     assert done.code == code
     assert message in done.err
     assert target.exists() == (code == 0)
+
+
+@pytest.mark.parametrize(
+    ("flag", "hint"),
+    [("--resource=db", "secret/NAME"), ("--resource=secret/db", "tail"), ("--refused", "seconds")],
+)
+def test_query_without_a_match_names_the_likely_reason(run, manager, context, flag, hint):
+    manager.on("GET /v1/audit", build_page())
+    assert hint in run("audit", "query", flag).err
+
+
+def test_terminal_shows_a_failed_verification_and_the_archive(run, manager, context):
+    end = {"number": 1, "at": ENTRY["at"], "export": "1.audit", "exported_by": "m" * 26}
+    wrong = [{"kind": "record", "what": "secret db differs"}]
+    verdict = {**VERDICT, "whole": False, "checkpoint": end, "wrong": wrong}
+    manager.on("GET /v1/audit/verification", (200, verdict))
+    manager.on("GET /v1/managers", (200, {"managers": [{"id": "m" * 26, "name": "m1"}]}))
+    with capture_screen(100) as screen:
+        assert run("audit", "verify").code == 1
+    assert screen.lines()[2:] == [
+        "archived     older entries, last at 2026-01-01 00:00:00 UTC in 1.audit on manager m1",
+        "verdict      FAILED, at revision 40",
+        "wrong        record: secret db differs",
+    ]

@@ -47,3 +47,18 @@ def test_quoted_text_adds_no_markup_and_no_link_of_its_own(name):
     shown = advise(PROD, f"<b> `strongroom secret rotate {name}` <b>")
     assert "<b>" not in shown
     assert "<a " not in shown
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "`strongroom secret inspect //evil.example`",
+        "`strongroom service ps javascript:alert(1)`",
+        '`strongroom secret rollback db --to 1"><img>`',
+        '--label <a/href="//evil.example">',
+        "`--secret source=<img>`",
+        "a caller of role <img>; x (request <img>)",
+    ],
+)
+def test_hostile_text_yields_no_element_but_code(message):
+    assert "<" not in str(advise(PROD, message)).replace("<code>", "").replace("</code>", "")
