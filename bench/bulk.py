@@ -112,7 +112,9 @@ def _rotate_on_schedule(
         operator.reconnect_if_idle()
         operator.send("POST", f"/v1/secrets/{name}/versions", value)
         while testbed.agent.read(name, name) != value:
-            assert time.monotonic() - due_s < TIMEOUT_S, "the rotated value did not arrive"
+            assert time.monotonic() - due_s < TIMEOUT_S, (
+                f"the rotated value did not arrive; the response was {operator.read_response()}"
+            )
             assert not ended.wait(POLL_S)
         taken_ms.append((time.monotonic() - due_s) * 1_000)
         operator.read_response()
