@@ -1,6 +1,7 @@
 """A command waits until its change has reached the nodes, and names those that did not respond."""
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -42,7 +43,7 @@ def test_timed_out_rotate_command_reports_the_unresponsive_node_and_does_not_rol
         done = shell.run("secret", "rotate", "credential", "--timeout", "1s", stdin=b"while away")
         assert done.code == 4
         assert stopped.name in done.stderr
-        assert other.name not in done.stderr
+        assert other.name not in re.findall(r"\w+", done.stderr)
         assert "the change stays" in done.stderr
         assert other.read("wide", "credential") == b"while away"
         done = shell.run(

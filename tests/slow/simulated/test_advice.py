@@ -196,11 +196,10 @@ def test_vault_style_kv_put_suggests_secret_create_and_rotate(cluster, admin):
     assert read_files(cluster)["key"] == b"second"
 
 
-def test_unknown_command_get_suggests_secret_inspect(admin):
+def test_unknown_command_get_links_to_the_section_on_reading_a_value(admin):
     admin.run_failing(2, "get db")
-    shown = admin.follow_advice("secret inspect", NAME="db")
-    assert "primary" in shown
-    assert "one" not in shown.split()
+    place = admin.extract_from_message(r"docs/how-to/([\w.#-]+)").replace(".md", "")
+    assert "strongroom-agent exec" in read_section(PAGES, place)
 
 
 def test_service_create_with_name_flag_suggests_a_positional_name(cluster, admin):
