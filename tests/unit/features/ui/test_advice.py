@@ -43,6 +43,7 @@ def test_replaced_advice_keeps_the_problem_and_the_request_id():
 
 
 @pytest.mark.parametrize("name", ['"><b>', "../audit", "db&urgent=yes"])
+@pytest.mark.threat("T-88")
 def test_quoted_text_adds_no_markup_and_no_link_of_its_own(name):
     shown = advise(PROD, f"<b> `strongroom secret rotate {name}` <b>")
     assert "<b>" not in shown
@@ -60,5 +61,6 @@ def test_quoted_text_adds_no_markup_and_no_link_of_its_own(name):
         "a caller of role <img>; x (request <img>)",
     ],
 )
+@pytest.mark.threat("T-88")
 def test_hostile_text_yields_no_element_but_code(message):
     assert "<" not in str(advise(PROD, message)).replace("<code>", "").replace("</code>", "")
