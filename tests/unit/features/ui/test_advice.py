@@ -5,6 +5,7 @@ import pytest
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.credentials import describe_additions
 from strongroom.cluster.client.rotation_report import describe_queue
+from strongroom.cluster.features.ui import advice as advice_module
 from strongroom.cluster.features.ui.advice import advise
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.protocol import errors, read_once
@@ -48,6 +49,20 @@ def test_quoted_text_adds_no_markup_and_no_link_of_its_own(name):
     shown = advise(PROD, f"<b> `strongroom secret rotate {name}` <b>")
     assert "<b>" not in shown
     assert "<a " not in shown
+
+
+@pytest.mark.threat("T-88")
+@pytest.mark.control("T-88", without="cluster/features/ui/advice.py::advise")
+def test_quoted_command_fills_in_other_fields_only_if_any_text_counts_as_a_name(monkeypatch):
+    message = "`strongroom secret rotate db&urgent=yes`"
+    assert "href" not in advise(PROD, message)
+
+    unrestricted = [
+        (command.replace(advice_module._NAME, r"(\S+)"), path, text)
+        for command, path, text in advice_module._PAGES
+    ]
+    monkeypatch.setattr(advice_module, "_PAGES", unrestricted)
+    assert 'href="/edit/rotate?secret=db&amp;urgent=yes"' in advise(PROD, message)
 
 
 @pytest.mark.parametrize(
