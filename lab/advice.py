@@ -52,7 +52,7 @@ def _advise_getting_etcd(storage: Storage, arguments: str, *, as_root: bool) -> 
     if storage.etcd_state == "unusable":  # installing the system's package again would not help
         return _advise_docker(arguments)
     if installation.find_checkout() and not installation.is_started_by_make():
-        with_make = installation.format_make_command(installation.add_directory(arguments))
+        with_make = installation.format_make_command(installation.add_place_flags(arguments))
         return f"run `{'sudo ' if as_root else ''}{with_make}`, which fetches etcd"
     command = _format_rerun(arguments, as_root=as_root)
     return f"{advise_installing('etcd', 'etcd-server')}, and then run `{command}`"

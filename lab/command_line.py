@@ -8,7 +8,7 @@ from pathlib import Path
 from strongroom.cluster.host import entry_point
 from strongroom.cluster.protocol.printable import fit_error
 from strongroom.lab import bundle, conductor
-from strongroom.lab.machine.installation import CHOSEN_DIRECTORY, adapt_commands, find_checkout
+from strongroom.lab.machine.installation import PLACE_FLAGS, adapt_commands, find_checkout
 from strongroom.lab.machine.layout import Layout, default_runtime, default_state
 from strongroom.lab.runtime import cleanup, service_shell
 from strongroom.lab.runtime.storage import choose_storage
@@ -33,8 +33,7 @@ def run(arguments: argparse.Namespace) -> int:
         (arguments.runtime or default_runtime()).resolve(),
         arguments.port,
     )
-    is_default = layout.state == default_state(checkout).resolve()
-    before = CHOSEN_DIRECTORY.set(None if is_default else layout.state)
+    before = PLACE_FLAGS.set(layout.format_flags())
     try:
         return _run(arguments, layout)
     except (LabError, OSError) as error:
@@ -44,7 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
         sys.stderr.write(fit_error(f"lab: {adapt_commands(str(error))}{advice}", sys.stderr))
         return UNUSABLE
     finally:
-        CHOSEN_DIRECTORY.reset(before)
+        PLACE_FLAGS.reset(before)
 
 
 def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:

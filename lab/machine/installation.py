@@ -17,8 +17,8 @@ from pathlib import Path
 STARTED_BY = "STRONGROOM_LAB_STARTED_BY"
 """The environment variable that the Makefile sets to `make` when it starts the lab."""
 
-CHOSEN_DIRECTORY: ContextVar[Path | None] = ContextVar("CHOSEN_DIRECTORY", default=None)
-"""The lab's directory, unless it is the default one. Suggested commands repeat it."""
+PLACE_FLAGS: ContextVar[str] = ContextVar("PLACE_FLAGS", default="")
+"""The flags that select this lab's directories and ports. Suggested commands repeat them."""
 
 _OLDEST_MINOR = 11
 _COMMAND = re.compile(r"`strongroom lab(?: ([^`]+))?`")
@@ -113,12 +113,11 @@ def format_make_command(arguments: str) -> str:
     return f'make lab ARGS="{arguments}"' if arguments else "make lab"
 
 
-def add_directory(arguments: str) -> str:
-    """Append this lab's `--directory` to `arguments`, if their command uses a directory."""
-    directory = CHOSEN_DIRECTORY.get()
-    if directory is None or re.search(r"^class|^bundle|--list|--directory", arguments):
+def add_place_flags(arguments: str) -> str:
+    """Append `PLACE_FLAGS` to `arguments`, if their command uses the lab's directories."""
+    if re.search(r"^class|^bundle|--list|--directory", arguments):
         return arguments
-    return f"{arguments} --directory {shlex.quote(str(directory))}".lstrip()
+    return f"{arguments} {PLACE_FLAGS.get()}".strip()
 
 
 def format_command(arguments: str = "", *, as_root: bool = False) -> str:
@@ -126,7 +125,7 @@ def format_command(arguments: str = "", *, as_root: bool = False) -> str:
 
     The command uses `make lab` if `make` started the current lab, and `strongroom lab` otherwise.
     """
-    arguments = add_directory(arguments)
+    arguments = add_place_flags(arguments)
     if is_started_by_make():
         command = format_make_command(arguments)
     else:

@@ -9,6 +9,7 @@ with other uids can reach it.
 
 import os
 import pwd
+import shlex
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -64,6 +65,17 @@ class Layout:
     state: Path
     runtime: Path
     first_port: int
+
+    def format_flags(self) -> str:
+        """Return the flags that select this layout, without those that have their default."""
+        flags = (
+            ("--directory", self.state, default_state(self.repository).resolve()),
+            ("--runtime", self.runtime, default_runtime().resolve()),
+            ("--port", self.first_port, DEFAULT_PORT),
+        )
+        return " ".join(
+            shlex.join([flag, str(value)]) for flag, value, default in flags if value != default
+        )
 
     @property
     def programs(self) -> Path:

@@ -25,7 +25,7 @@ from strongroom.cluster.features.ui.pages import Pages, Query, Shown
 from strongroom.cluster.features.ui.picture import picture
 from strongroom.cluster.features.ui.server import Addition, Server
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.lab.machine.installation import adapt_commands
+from strongroom.lab.machine.installation import PLACE_FLAGS, adapt_commands, find_checkout
 from strongroom.lab.machine.layout import Layout
 from strongroom.lab.tasks import learner, provider
 from strongroom.lab.tasks.debrief import load_debrief
@@ -115,7 +115,9 @@ def main(state: str, runtime: str, port: str) -> None:
     """Serve the exercise's web page until the process is stopped."""
     # Use the learner's current context, as `check` does.
     os.environ.pop("STRONGROOM_CONTEXT", None)
-    page = TaskPage(Layout(None, Path(state), Path(runtime), int(port)))
+    layout = Layout(find_checkout(), Path(state), Path(runtime), int(port))
+    PLACE_FLAGS.set(layout.format_flags())
+    page = TaskPage(layout)
     parser = Parser(prog="strongroom ui")
     ui.add_commands(parser)
     args = parser.parse_args(["--edit"], Namespace(context=None, verbose=False))

@@ -28,6 +28,11 @@ class LabSandbox:
     def layout(self) -> Layout:
         return Layout(REPOSITORY, self.root / "state", self.root / "run", self.port)
 
+    @property
+    def flags(self) -> str:
+        """The flags that select this lab, as its suggested commands must repeat them."""
+        return f"--directory {self.layout.state} --runtime {self.layout.runtime} --port {self.port}"
+
     def command(self, *words: str, repository: Path = REPOSITORY) -> list[str]:
         layout = self.layout
         script = str(repository / "lab" / "lab.py")

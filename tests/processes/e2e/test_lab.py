@@ -210,7 +210,7 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
         assert re.search(evidence, join_lines(" ".join(shown))), screen
         assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
     assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
-    first_task = f"`strongroom lab task leaked-password --directory {place.layout.state}`"
+    first_task = f"`strongroom lab task leaked-password {place.flags}`"
     assert first_task in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
     assert [mask_durations(text).rstrip() for text in printed] == [
@@ -299,7 +299,7 @@ def test_lab_started_by_make_suggests_make_commands(place: LabSandbox) -> None:
         ["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")]
     )
     assert done.returncode == 1
-    assert f'`make lab ARGS="task leaked-password --directory {place.layout.state}"`' in done.stdout
+    assert f'`make lab ARGS="task leaked-password {place.flags}"`' in done.stdout
     assert "the exercise is not solved; make prints it as `Error 1`" in done.stdout
     assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 

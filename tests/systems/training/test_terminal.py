@@ -54,7 +54,7 @@ def test_solved_exercise_prints_the_commands_that_start_the_next_exercise(place,
     shown = enter(terminal, f"bash {place.root}/solution; check", INSIDE)
     _, verdict, advice = shown.rpartition("\nSolved. Type `exit`")
     assert verdict, shown
-    assert f"`strongroom lab task {SECOND.name} --directory {place.layout.state}`" in advice
+    assert f"`strongroom lab task {SECOND.name} {place.flags}`" in advice
     assert "Type `exit`" not in enter(terminal, "check | cat", INSIDE)
 
     for early in (build_start_command(place, SECOND.name), shlex.join(place.command("reset"))):

@@ -29,14 +29,17 @@ def test_lab_suggests_a_workaround_if_the_repository_is_not_writable(
     assert capsys.readouterr().err.endswith(f"{advice}\n")
 
 
-@pytest.mark.parametrize("words", ["", " --verbose", " task rotate", " shell red"])
-def test_suggested_command_uses_the_same_directory(words, tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("words", ["", " --verbose", " task rotate", " shell red", " reset"])
+def test_suggested_command_uses_the_same_directories_and_ports(
+    words, tmp_path, monkeypatch, capsys
+):
     def suggest(_arguments, layout):
-        used.append(layout.state)
+        used.append((layout.state, layout.runtime, layout.first_port))
         raise LabError(f"run `strongroom lab{words}`")
 
     used = []
     monkeypatch.setattr(command_line, "_run", suggest)
-    main(["lab", "--directory", str(tmp_path / "my lab")])
+    state, runtime = tmp_path / "my lab", tmp_path / "run"
+    main(["lab", "--directory", str(state), "--runtime", str(runtime), "--port", "20000"])
     main(shlex.split(capsys.readouterr().err.split("`")[1])[1:])
-    assert used == [tmp_path / "my lab"] * 2
+    assert used == [(state, runtime, 20000)] * 2
