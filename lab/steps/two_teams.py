@@ -6,6 +6,7 @@ protection.
 
 import os
 import pwd
+import re
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -223,11 +224,13 @@ def _nodes_with(lab: Lab, secret: str) -> list[str]:
 
 def _flood_manager(lab: Lab) -> None:
     crowd = (LAB_PYTHON, "-m", "strongroom.lab.probes.crowd", "red")
-    with lab.shell.run_in_background(*crowd, str(_CROWD), "hold") as holding:
+    with lab.shell.run_in_background(*crowd, str(_CROWD)) as holding:
         assert holding.popen.stdout is not None
-        lab.narrator.output(holding.popen.stdout.readline())
-        another = lab.shell.attempt(*crowd, "1")
-        refused = another.stdout.startswith("red holds 0 of 1")
+        # A second probe could come too late: the manager ends an unfinished request after 15 s.
+        report = holding.popen.stdout.readline()
+        lab.narrator.output(report)
+        held = re.match(r"red holds (\d+) of", report)
+        refused = held is not None and 0 < int(held[1]) < _CROWD
         lab.narrator.observe("control: red has reached its connection limit", seen=refused)
         served = lab.shell.attempt("strongroom", "operator", "rm", "red")
         lab.narrator.observe("the admin can still connect, and removes red", seen=served.code == 0)
