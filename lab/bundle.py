@@ -73,7 +73,9 @@ def run(repository: Path | None, output: Path | None) -> int:
         root = Path(scratch) / name
         root.mkdir()
         _unpack_commit(repository, root)
+        sys.stderr.write("lab: downloading the Python packages\n")
         _fetch_wheels(root)
+        sys.stderr.write("lab: packing them with the programs in .tools\n")
         shutil.copytree(tools, root / ".tools", symlinks=True)
         images = _copy_images(repository, root)
         guide = _GUIDE.format(
