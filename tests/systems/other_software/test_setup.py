@@ -323,7 +323,8 @@ def test_setup_errors_explain_how_to_rejoin_after_a_node_or_manager_is_reinstall
         copy_token(again, "strongroom token create --role worker")
         refused = expect_refusal(again, join_n1)
         copy_token(again, "strongroom node trust n1", "n1.token")
-        for command in read_page_commands(re.search(r"how-to/(\S+#[\w-]+)", refused)[1]):
+        cases = read_section(PAGES, re.search(r"how-to/(\S+#[\w-]+)", refused)[1])
+        for command in read_page_commands(re.search(r"\[reinstalled machine]\((.*?)\)", cases)[1]):
             again.ok(command)
         wait_for_file(again)
         assert "rack=7" in m1.ok("strongroom node ls")
