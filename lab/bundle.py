@@ -29,6 +29,8 @@ Its dependencies are skipped, because they do not install on current Python vers
 with the tools that are already installed.
 """
 _LOCK = "requirements-dev.lock"
+_TOOLS = ("etcd-*", "faketime", "openssh", "pip")
+"""What `make lab` and `make test` need of .tools. The other tests' programs are far larger."""
 _TIMEOUT_S = 900.0
 _GUIDE = """\
 # Strongroom's lab without a network
@@ -75,8 +77,10 @@ def run(repository: Path | None, output: Path | None) -> int:
         _unpack_commit(repository, root)
         sys.stderr.write("lab: downloading the Python packages\n")
         _fetch_wheels(root)
-        sys.stderr.write("lab: packing them with the programs in .tools\n")
-        shutil.copytree(tools, root / ".tools", symlinks=True)
+        sys.stderr.write("lab: writing the archive\n")
+        for pattern in _TOOLS:
+            for tool in tools.glob(pattern):
+                shutil.copytree(tool, root / ".tools" / tool.name, symlinks=True)
         images = _copy_images(repository, root)
         guide = _GUIDE.format(
             commit=commit,

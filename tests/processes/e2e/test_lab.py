@@ -352,6 +352,7 @@ def test_lab_runs_from_its_offline_archive_without_a_network(place: LabSandbox) 
     subprocess.run(["tar", "-xf", archive, "-C", place.root], check=True)
     (copy,) = place.root.glob("strongroom-*")
     assert "Nothing is fetched" in (copy / "OFFLINE.md").read_text()
+    assert not (copy / ".tools" / "cosign").exists(), "only the tests need it"
     where = f"--directory {place.layout.state} --runtime {place.layout.runtime}"
     lab = f'make lab ARGS="{where} --scenario hostile-app --auto"'
     without = "ip link set lo up && ! ip route get 192.0.2.1 2>&1 && cd"
