@@ -137,7 +137,7 @@ def _socket_advice(socket_path: str) -> Iterator[None]:
             raise
         advice = (
             "run this command as root on the manager's machine; if that does not help, see "
-            "docs/how-to/troubleshoot.md#locked-no-manager-answers"
+            "docs/how-to/troubleshoot.md#no-admin-socket"
         )
         if socket_path == DEFAULT_ADMIN_SOCKET and (of_unit := advise_on_unit("manager")):
             advice = f"run this command as root, and {of_unit}"

@@ -132,6 +132,13 @@ def test_admin_socket_flag_followed_by_a_backup_path_gives_a_hint_about_argument
         assert ("put other arguments before it" in done.err) is is_mistake
 
 
+def test_error_for_a_stopped_manager_does_not_contain_the_state_locked(run):
+    """Scripts wait for a manager's start with `status --admin-socket 2>&1 | grep locked`."""
+    done = run("status", "--admin-socket", "/nonexistent/admin.sock")
+    assert done.code == 5
+    assert "locked" not in done.err
+
+
 def test_unlock_with_empty_input_suggests_unlock_key_file_flag(run, tmp_path):
     done = run("unlock", "--admin-socket", str(tmp_path / "admin.sock"))
     assert "contains no unlock key; check the pipe, or give --unlock-key-file FILE" in done.err
