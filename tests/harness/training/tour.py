@@ -71,8 +71,22 @@ def list_commands(screen: str) -> list[tuple[str, str]]:
     return re.findall(_COMMAND, screen)
 
 
+def _remove_place_flags(seen):
+    """Return the tour as a learner sees it, who needs no flags to keep several labs apart.
+
+    Advised commands repeat those flags. Without them, a command may fit on the line before it.
+    """
+
+    def rewrap(found):
+        before, command = found[1], found[2] + found[3]
+        return before + (" " if len(f"{before} {command}") <= COLUMNS else "\n") + command
+
+    return re.sub(r"(?m)^(.*)\n(`[^`\n]*) --runtime \S+ --port \d+(`.*)", rewrap, seen)
+
+
 def find_screen_faults(seen: str) -> list[str]:
     """Return the tour's readability faults: oversized screens, raw data and internal terms."""
+    seen = _remove_place_flags(seen)
     faults = []
     for screen in re.split(r"\n(?=── )", seen):
         lines = screen.strip("\n").splitlines()

@@ -136,7 +136,8 @@ def test_lab_suggests_sudo_after_skipping_checks_that_need_root(account: Account
     done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
     assert done.returncode == DONE, done.stdout
     assert bool(list_skipped_claims(done.stdout)) is True, done.stdout
-    assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
+    place = f"--runtime {account.place.layout.runtime} --port {account.place.port}"
+    assert f'`sudo make lab ARGS="--scenario hostile-app {place}"`' in done.stdout.splitlines()[-1]
     assert "Expected result: On a real node, blue cannot get" in done.stdout
 
 
