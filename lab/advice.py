@@ -62,7 +62,8 @@ def advise_installing(package: str, on_debian: str) -> str:
     """Return a phrase that says how to install `package`, which Debian calls `on_debian`."""
     if not _APT.exists():
         return f"install your system's package {package}"
-    return f"run `{'sudo ' if os.geteuid() else ''}apt install {on_debian}`"
+    apt = "sudo apt" if os.geteuid() else "apt"
+    return f"run `{apt} update && {apt} install {on_debian}`"  # a new machine has no package lists
 
 
 def _can_sudo_help() -> bool:

@@ -15,7 +15,7 @@ from strongroom.lab.terminal.narrator import Narrator
 
 SUDO = "sudo '/my venv/strongroom' lab"
 DOCKER = "docker compose run --build --rm lab strongroom lab"
-INSTALL = "sudo apt install etcd-server"
+INSTALL = "sudo apt update && sudo apt install etcd-server"
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ INSTALL = "sudo apt install etcd-server"
         ("", [NEEDS_THREE_MANAGERS], [INSTALL, "strongroom lab"]),
         ("no strongroom", [NEEDS_THREE_MANAGERS], [INSTALL, "'/my venv'/strongroom lab"]),
         ("", [NEEDS_THREE_MANAGERS, NEEDS_MOUNTS], [INSTALL, SUDO]),
-        ("root", [NEEDS_THREE_MANAGERS], ["apt install etcd-server", "strongroom lab"]),
+        ("root", [NEEDS_THREE_MANAGERS], [INSTALL.replace("sudo ", ""), "strongroom lab"]),
         ("checkout", [NEEDS_THREE_MANAGERS], ["make lab"]),
         ("present", [NEEDS_THREE_MANAGERS], ["strongroom lab"]),
         ("unusable", [NEEDS_THREE_MANAGERS], [DOCKER]),
