@@ -1,9 +1,9 @@
 """Tries to use up a manager's connections by sending requests that never finish.
 
-    crowd.py CONTEXT COUNT
+    crowd.py CONTEXT COUNT [hold]
 
 The program opens COUNT connections, using the operator certificate in CONTEXT. It prints how many
-the manager leaves open. It then stays connected until it is killed.
+the manager leaves open. With `hold`, the program then stays connected until it is killed.
 """
 
 import signal
@@ -52,12 +52,13 @@ def is_open(connection: ssl.SSLSocket, timeout_s: float) -> bool:
 
 def main(words: list[str]) -> int:
     """Send incomplete requests to a manager, and print how many connections stay open."""
-    name, count = words
+    name, count, *holding = words
     opened = open_connections(ContextFiles(read_settings()).load(name), int(count))
     still = sum(is_open(connection, _REFUSAL_TIMEOUT_S / len(opened)) for connection in opened)
     sys.stdout.write(f"{name} holds {still} of {count} connections\n")
     sys.stdout.flush()
-    signal.pause()
+    if holding:
+        signal.pause()
     return 0
 
 

@@ -224,7 +224,7 @@ def _nodes_with(lab: Lab, secret: str) -> list[str]:
 
 def _flood_manager(lab: Lab) -> None:
     crowd = (LAB_PYTHON, "-m", "strongroom.lab.probes.crowd", "red")
-    with lab.shell.run_in_background(*crowd, str(_CROWD)) as holding:
+    with lab.shell.run_in_background(*crowd, str(_CROWD), "hold") as holding:
         assert holding.popen.stdout is not None
         # A second probe could come too late: the manager ends an unfinished request after 15 s.
         report = holding.popen.stdout.readline()
