@@ -19,6 +19,7 @@ NEEDS_CAPTURE = "this account may not capture network traffic"
 NEEDS_DOWNLOAD = "it could not be installed"
 _NEED_ROOT = {capabilities.NEEDS_MOUNTS, capabilities.NEEDS_TMPFS, NEEDS_CAPTURE}
 _APT = Path("/usr/bin/apt")
+_SYSTEMD = Path("/run/systemd/system")  # exists only while systemd runs the machine
 
 
 def advise(reasons: Collection[str], storage: Storage, arguments: str) -> str:
@@ -54,8 +55,10 @@ def _advise_getting_etcd(storage: Storage, arguments: str, *, as_root: bool) -> 
     if installation.find_checkout() and not installation.is_started_by_make():
         with_make = installation.format_make_command(installation.add_place_flags(arguments))
         return f"run `{'sudo ' if as_root else ''}{with_make}`, which fetches etcd"
-    command = _format_rerun(arguments, as_root=as_root)
-    return f"{advise_installing('etcd', 'etcd-server')}, and then run `{command}`"
+    steps = advise_installing("etcd", "etcd-server")
+    if _APT.exists() and _SYSTEMD.exists():  # the package starts an etcd that every user can access
+        steps += f" and `{'sudo ' if os.geteuid() else ''}systemctl disable --now etcd`"
+    return f"{steps}, and then run `{_format_rerun(arguments, as_root=as_root)}`"
 
 
 def advise_installing(package: str, on_debian: str) -> str:

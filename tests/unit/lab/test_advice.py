@@ -16,6 +16,7 @@ from strongroom.lab.terminal.narrator import Narrator
 SUDO = "sudo '/my venv/strongroom' lab"
 DOCKER = "docker compose run --build --rm lab strongroom lab"
 INSTALL = "sudo apt update && sudo apt install etcd-server"
+DISABLE = "sudo systemctl disable --now etcd"
 
 
 @pytest.mark.parametrize(
@@ -30,6 +31,7 @@ INSTALL = "sudo apt update && sudo apt install etcd-server"
         ("image", [advice.NEEDS_CAPTURE], ["sudo make lab"]),
         ("image", [advice.NEEDS_DOWNLOAD], ["make lab"]),
         ("", [NEEDS_THREE_MANAGERS], [INSTALL, "strongroom lab"]),
+        ("systemd", [NEEDS_THREE_MANAGERS], [INSTALL, DISABLE, "strongroom lab"]),
         ("no strongroom", [NEEDS_THREE_MANAGERS], [INSTALL, "'/my venv'/strongroom lab"]),
         ("", [NEEDS_THREE_MANAGERS, NEEDS_MOUNTS], [INSTALL, SUDO]),
         ("root", [NEEDS_THREE_MANAGERS], [INSTALL.replace("sudo ", ""), "strongroom lab"]),
@@ -46,6 +48,7 @@ def test_advice_fits_the_learners_setup(monkeypatch, tmp_path, setup, reasons, c
     monkeypatch.setenv("STRONGROOM_LAB_IMAGE", "yes" if setup == "image" else "")
     monkeypatch.setattr("os.geteuid", lambda: 0 if setup == "root" else 1000)
     monkeypatch.setattr(advice, "_APT", tmp_path / "apt")
+    monkeypatch.setattr(advice, "_SYSTEMD", tmp_path if setup == "systemd" else tmp_path / "none")
     monkeypatch.setattr(installation, "find_programs", lambda: Path("/my venv"))
     if setup != "checkout":
         monkeypatch.setattr(installation, "find_checkout", lambda: None)
