@@ -151,6 +151,10 @@ def test_result_of_an_exercise_solved_offline_reaches_the_trainer_after_reconnec
 
 def test_solved_exercise_prints_no_ctf_flag_if_the_trainer_already_has_the_result(room, tmp_path):
     task = task_named("leaked-password")
+    ending = (
+        "Solved. Type `exit` to leave this exercise. "
+        f"Then start the next one with `strongroom lab task NAME {room.place.flags}`."
+    )
 
     def enter(line: str) -> str:
         terminal.type(f"{line}\n")
@@ -167,11 +171,11 @@ def test_solved_exercise_prints_no_ctf_flag_if_the_trainer_already_has_the_resul
             shown = enter(f"bash {shlex.quote(str(tmp_path))}/solution; check")
             assert result not in shown
             assert "It is on the trainer's board" in shown
-            assert shown.splitlines()[-2].startswith("Solved. Type `exit`")
+            assert " ".join(shown.split()).endswith(ending)
             assert f"CTFd:\n{result}\n" in enter("check | cat")
         shown = enter("check")
         assert result in shown
-        assert shown.splitlines()[-2].startswith("Solved. Type `exit`")
+        assert " ".join(shown.split()).endswith(ending)
         terminal.type("exit\n")
         assert terminal.process.wait(TIMEOUT_S) == 0
         terminal.close()
@@ -225,6 +229,14 @@ def test_students_actions_on_the_exercise_page_appear_on_the_trainers_progress_b
             assert list(room.group.solved["alice"]) == [task.name]
     assert room.group.read_solution == {"alice": [task.name]}
     assert tab.errors == []
+
+
+def test_command_suggested_on_the_exercise_page_keeps_the_labs_own_flags(room: Room, tab: Tab):
+    with room.open_task("rotate", tab):
+        room.type(task_named("rotate").solution)
+        press(tab, "Check")
+        wait_for_text(tab, "--scenario by-itself")
+        assert f"strongroom lab --scenario by-itself {room.place.flags}" in tab.evaluate(TEXT)
 
 
 @pytest.mark.needs_root
