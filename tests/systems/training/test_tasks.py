@@ -237,8 +237,10 @@ def test_exercise_accepts_steps_that_are_done_out_of_order(place: LabSandbox) ->
 
 
 def test_hints_skip_the_steps_that_are_done(place: LabSandbox) -> None:
-    script = f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}hint"
-    before, after = run_task(place.command("task", TASKS[0].name), script).stdout.split("===")
+    script = (
+        f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}echo ===; hint"
+    )
+    before, _, after = run_task(place.command("task", TASKS[0].name), script).stdout.split("===")
     assert "Hint 2" in before
     assert "Hint 3" not in before
     assert after.startswith("\nNo step needs a hint")
