@@ -7,4 +7,5 @@ strongroom audit verify || true
 # The line `wrong` begins with the kind: `secret` for a secret's metadata, or
 # `secret-value` for its value. The lab chooses one at random. Type
 # `echo KIND > found`, or let this command copy the kind from the JSON report.
-strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 > found
+strongroom audit verify --format json | grep '"kind":' | cut -d'"' -f4 \
+    | sort -u > found
