@@ -69,6 +69,9 @@ async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Obs
 
     `goes_on` adds one more write after the halves are reconnected. Set it only if the cluster is
     known to recover, or that write will time out.
+
+    Raises TimeoutError if a write was acknowledged, and the reconnected nodes do not follow one
+    leader within `timeout_s` seconds.
     """
     async with start(4) as cluster, asyncio.timeout(LIMIT_S):
         leader = await cluster.wait_for_leader()
@@ -81,7 +84,7 @@ async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Obs
         if goes_on:
             await cluster.put("written-after", "value")
         if acknowledged:
-            await cluster.wait_until_stable()
+            await asyncio.wait_for(cluster.wait_until_stable(), timeout_s)
         readable = [key for key in acknowledged if await cluster.get(key) is not None]
     return {
         "sides": f"{' '.join(side)} | {' '.join(other)}",

@@ -11,6 +11,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -69,13 +70,16 @@ class Exhibit:
         """Split a raftos cluster in half, to show the bug that both halves accept writes.
 
         The check runs up to `tries` times, until the bug appears. A busy machine can hide the bug,
-        because a leader may step down before it responds. The other implementations get only one
-        try.
+        because a leader may step down before it responds. Sometimes raftos also fails to recover
+        from the partition. The other implementations get only one try.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
-        seen = await checks.split(start, _TRY_S)
-        if seen[checks.SIDES] == 2 or tries == 1:
-            return seen
+        if tries == 1:
+            return await checks.split(start, _TRY_S)
+        with suppress(TimeoutError):
+            seen = await checks.split(start, _TRY_S)
+            if seen[checks.SIDES] == 2:
+                return seen
         return await self._split_of_raftos(tries - 1)
 
     def _start_raftos(self, name: str, *, repaired: bool = False) -> Start:
@@ -127,8 +131,13 @@ def main() -> int:
     )
     for kind in (RAFTOS, REPAIRED, ETCD):
         (arguments.directory / kind).mkdir(parents=True, exist_ok=True)
-    sys.stdout.write(table(asyncio.run(observe(exhibit.runs(arguments.check)))))
-    return 0
+    exit_code = 0
+    try:
+        sys.stdout.write(table(asyncio.run(observe(exhibit.runs(arguments.check)))))
+    except* TimeoutError:
+        sys.stderr.write("exhibit: a cluster did not respond in time; run the scenario again\n")
+        exit_code = 1
+    return exit_code
 
 
 if __name__ == "__main__":

@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.machine.layout import HOST
+from strongroom.lab.raftos import checks, exhibit
 from strongroom.lab.raftos.datagrams import DatagramRelay
 from strongroom.lab.raftos.library import Library
+from strongroom.lab.raftos.raftos_cluster import RaftosCluster
 from strongroom.lab.raftos.streams import StreamRelay
 from strongroom.lab.raftos.votes import raftos_votes
 from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
@@ -183,3 +185,21 @@ def install_raftos() -> Library:
 async def test_raftos_library_violates_raft_by_voting_twice_in_one_term(tmp_path: Path) -> None:
     seen = await raftos_votes(install_raftos().python, tmp_path)
     assert list(seen.values()) == [1, 2]
+
+
+async def test_partition_is_repeated_if_raftos_does_not_recover_from_it(tmp_path, monkeypatch):
+    # Only the first partition never ends, so that raftos keeps two leaders.
+    monkeypatch.setattr(RaftosCluster, "heal", lambda cluster: monkeypatch.undo())
+    runs = exhibit.Exhibit(install_raftos().python, require_etcd(), tmp_path).runs("split")
+    async with asyncio.timeout(checks.LIMIT_S):
+        seen = await runs[exhibit.RAFTOS]()
+    assert seen[checks.SIDES] == 2
+    assert len(list((tmp_path / exhibit.RAFTOS).iterdir())) > 1  # each try has a directory
+
+
+def test_experiment_that_times_out_prints_advice_and_no_traceback(tmp_path, monkeypatch, capsys):
+    programs = [f"--python={install_raftos().python}", f"--etcd={require_etcd()}"]
+    monkeypatch.setattr(sys, "argv", ["exhibit", "large", *programs, f"--directory={tmp_path}"])
+    monkeypatch.setattr(checks, "LIMIT_S", 0)
+    assert exhibit.main() == 1
+    assert "run the scenario again" in capsys.readouterr().err
