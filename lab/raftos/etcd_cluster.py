@@ -22,6 +22,7 @@ from strongroom.cluster.engine.interface import Committed, Put
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.lab.machine.layout import HOST
+from strongroom.lab.raftos.ports import reserve_port
 from strongroom.lab.raftos.streams import StreamRelay
 
 START_TIMEOUT_S = 120.0
@@ -129,8 +130,9 @@ async def etcd_cluster(
     """
     names = [f"n{number}" for number in range(1, count + 1)]
     _create_directory(directory)
-    addresses = {name: (HOST, port) for name, port in zip(names, free_ports(count), strict=True)}
     async with AsyncExitStack() as stack:
+        holders = {name: stack.enter_context(reserve_port(socket.SOCK_STREAM)) for name in names}
+        addresses = {name: holder.getsockname() for name, holder in holders.items()}
         # A socket's path is limited to about 100 bytes, so both sides use a relative path.
         stack.enter_context(chdir(directory))
         relay = await stack.enter_async_context(StreamRelay(addresses))
@@ -142,6 +144,7 @@ async def etcd_cluster(
             socket_path = Path(f"{name}.sock:0")
             member = Member(name, command, directory)
             stack.push_async_callback(member.kill)
+            holders[name].close()
             await member.start()
             nodes[name] = await EtcdEngine.connect(
                 socket_path, Clock(), Entropy(), quota_bytes=quota_bytes
@@ -180,15 +183,3 @@ def command_line(program: Path, name: str, port: int, advertised: str, initial: 
         "logger": "zap",
     }
     return [str(program), *(f"--{option}={value}" for option, value in options.items())]
-
-
-def free_ports(count: int) -> list[int]:
-    """Return TCP ports that were free a moment ago, all different."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for probe in sockets:
-            probe.bind((HOST, 0))
-        return [probe.getsockname()[1] for probe in sockets]
-    finally:
-        for probe in sockets:
-            probe.close()

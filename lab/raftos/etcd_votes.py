@@ -9,6 +9,7 @@ The message format is from etcd 3.4, raftpb/raft.proto. `votes.py` has the same 
 import asyncio
 import http.client
 import json
+import socket
 import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -19,7 +20,8 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.checks import LIMIT_S, Observed
-from strongroom.lab.raftos.etcd_cluster import Member, command_line, free_ports
+from strongroom.lab.raftos.etcd_cluster import Member, command_line
+from strongroom.lab.raftos.ports import reserve_port
 from strongroom.lab.raftos.votes import TERM, count_votes
 
 _VOTE, _VOTE_REPLY = 5, 6
@@ -132,7 +134,8 @@ async def etcd_votes(program: Path, version: str, directory: Path) -> Observed:
     peers = [ThreadingHTTPServer((HOST, 0), _Peer) for _ in range(2)]
     for peer in peers:
         threading.Thread(target=peer.serve_forever, daemon=True).start()
-    (port,) = free_ports(1)
+    with reserve_port(socket.SOCK_STREAM) as holder:
+        _, port = holder.getsockname()
     urls = [f"{HOST}:{port}", *(f"{HOST}:{peer.server_port}" for peer in peers)]
     initial = ",".join(f"n{number}=http://{url}" for number, url in enumerate(urls, 1))
     member = Member("n1", command_line(program, "n1", port, urls[0], initial), directory)

@@ -13,6 +13,7 @@ from typing import Any
 
 from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.datagrams import DatagramRelay
+from strongroom.lab.raftos.ports import reserve_port
 
 START_TIMEOUT_S = 60.0
 HEARTBEAT_S = 0.2
@@ -182,17 +183,18 @@ async def raftos_cluster(
     """
     names = [f"n{number}" for number in range(1, count + 1)]
     _create_directory(directory)
-    ports = free_ports(count)
-    relay = DatagramRelay({name: (HOST, port) for name, port in zip(names, ports, strict=True)})
     async with AsyncExitStack() as stack:
-        await stack.enter_async_context(relay)
+        holders = {name: stack.enter_context(reserve_port(socket.SOCK_DGRAM)) for name in names}
+        addresses = {name: holder.getsockname() for name, holder in holders.items()}
+        relay = await stack.enter_async_context(DatagramRelay(addresses))
         nodes = {}
-        for name, port in zip(names, ports, strict=True):
+        for name, (_, port) in addresses.items():
             peers = [relay.address(name, other) for other in names if other != name]
             words = command_line(python, f"{HOST}:{port}", peers, directory / name, heartbeat_s)
             words += ["--repaired"] if repaired else []
             nodes[name] = Node(name, words, directory / f"{name}.log")
             stack.push_async_callback(nodes[name].kill)
+            holders[name].close()
             await nodes[name].start()
         yield RaftosCluster(nodes, relay)
 
@@ -212,15 +214,3 @@ def command_line(
     words = [str(python), str(_PROGRAM), "--listen", listen]
     words += [word for peer in peers for word in ("--peer", peer)]
     return [*words, "--directory", str(directory), "--heartbeat", str(heartbeat_s)]
-
-
-def free_ports(count: int) -> list[int]:
-    """Return UDP ports that were free a moment ago, all different."""
-    sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(count)]
-    try:
-        for probe in sockets:
-            probe.bind((HOST, 0))
-        return [probe.getsockname()[1] for probe in sockets]
-    finally:
-        for probe in sockets:
-            probe.close()

@@ -6,12 +6,14 @@ requests in raftos's UDP protocol. `etcd_votes.py` runs the same check against e
 
 import asyncio
 import json
+import socket
 from pathlib import Path
 from typing import Any, cast
 
 from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.checks import LIMIT_S, Observed
-from strongroom.lab.raftos.raftos_cluster import Node, command_line, free_ports
+from strongroom.lab.raftos.ports import reserve_port
+from strongroom.lab.raftos.raftos_cluster import Node, command_line
 
 TERM = 50
 _NEVER_S = 1_000.0
@@ -80,7 +82,8 @@ async def raftos_votes(python: Path, directory: Path) -> Observed:
     candidates = [
         (await loop.create_datagram_endpoint(Candidate, local_addr=(HOST, 0)))[1] for _ in range(2)
     ]
-    (port,) = free_ports(1)
+    with reserve_port(socket.SOCK_DGRAM) as holder:
+        _, port = holder.getsockname()
     peers = [candidate.address for candidate in candidates]
     words = command_line(python, f"{HOST}:{port}", peers, directory / "voter", _NEVER_S)
     voter = Node("voter", words, directory / "voter.log")

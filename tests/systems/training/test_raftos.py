@@ -6,6 +6,7 @@
 import asyncio
 import contextlib
 import io
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.machine.layout import HOST
-from strongroom.lab.raftos import checks, exhibit
+from strongroom.lab.raftos import checks, exhibit, raftos_cluster
 from strongroom.lab.raftos.datagrams import DatagramRelay
 from strongroom.lab.raftos.library import Library
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster
@@ -203,3 +204,17 @@ def test_experiment_that_times_out_prints_advice_and_no_traceback(tmp_path, monk
     monkeypatch.setattr(checks, "LIMIT_S", 0)
     assert exhibit.main() == 1
     assert "run the scenario again" in capsys.readouterr().err
+
+
+async def test_relay_cannot_take_the_port_of_a_node_that_has_yet_to_start(tmp_path, monkeypatch):
+    def try_ports_and_create_relay(addresses):
+        for address in addresses.values():
+            rival = socket.socket(type=socket.SOCK_DGRAM)
+            with rival, pytest.raises(OSError, match="already in use"):
+                rival.bind(address)
+        return DatagramRelay(addresses)
+
+    monkeypatch.setattr(raftos_cluster, "DatagramRelay", try_ports_and_create_relay)
+    starting = raftos_cluster.raftos_cluster(install_raftos().python, tmp_path, 3)
+    async with starting as cluster, asyncio.timeout(TIMEOUT_S):
+        assert await cluster.wait_for_leader() in cluster.nodes
