@@ -50,7 +50,7 @@ class UnitCosts:
     """
     join_ms: float = 8.0
     first_session_ms: float = 8.5
-    delivery_ms: float = 3.8
+    delivery_ms: float = 2.7
     """A manager's CPU time for delivering a rotated secret to one agent.
 
     This includes storing the receipt, sending the value, and handling the agent's report.
