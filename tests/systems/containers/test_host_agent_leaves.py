@@ -119,7 +119,8 @@ def test_both_documented_fixes_for_a_stopped_agent_make_docker_fast_again(host):
     commands = read_page_commands("troubleshoot#docker-is-slow-while-the-agent-is-stopped")
     start_again, keep_stopped = commands[:2], commands[2:]
     assert not find_retries(host, "sudo systemctl stop strongroom-agent", NEIGHBOUR)
-    host.ok("systemctl is-active strongroom-agent")
+    # The agent responds to Docker before it tells systemd that it is ready.
+    host.ok("timeout 30 sh -c 'until systemctl is-active strongroom-agent; do sleep 0.2; done'")
 
     host.ok("sudo systemctl stop strongroom-agent-docker.socket strongroom-agent")
     assert find_retries(host, "sudo systemctl start strongroom-agent", "docker volume ls")
