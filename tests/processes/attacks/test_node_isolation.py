@@ -18,6 +18,7 @@ import pytest
 from tests.harness.clusters.command_line import CommandResult
 from tests.harness.components.node import PYTHON, Node, running_node, wait_for_exit
 from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.processes import read_environments_and_command_lines
 
 READ = "import sys; print(open(sys.argv[1]).read())"
 CONNECT = (
@@ -239,20 +240,8 @@ async def test_secret_value_is_in_no_process_environment_or_command_line(node: N
     assert red.stdout is not None
     assert await red.stdout.readline() == b"ready\n"
     try:
-        everything = await asyncio.to_thread(_read_environments_and_command_lines)
+        everything = await asyncio.to_thread(read_environments_and_command_lines)
         assert b"planted-value" in everything
         assert b"red-value" not in everything
     finally:
         await wait_for_exit(red)
-
-
-def _read_environments_and_command_lines() -> bytes:
-    parts = []
-    for process in Path("/proc").iterdir():
-        if process.name.isdigit():
-            for name in ("environ", "cmdline"):
-                try:
-                    parts.append((process / name).read_bytes())
-                except OSError:  # it ended meanwhile
-                    continue
-    return b"\0".join(parts)

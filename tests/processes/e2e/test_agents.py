@@ -4,8 +4,7 @@ import json
 import stat
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 
 import pytest
 
@@ -16,6 +15,7 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
+from tests.harness.host.processes import find_sleeps
 from tests.processes.e2e.reading_service import PYTHON, Service
 
 
@@ -224,34 +224,18 @@ def test_failed_health_check_is_reported_even_after_an_agent_restart(
 def test_killing_the_agent_ends_a_running_health_check_but_not_the_services_program(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    place = cluster.base / "hung"
-    place.mkdir()
-    place.chmod(0o777 | stat.S_ISVTX)
-    began = place / "began"
-    script = f"echo $$ > {began}; exec /bin/sleep 1001"
-    health = {"command": ["/bin/sh", "-c", script], "timeout_s": 300.0}
+    health = {"command": ["/bin/sh", "-c", "exec sleep 1001"], "timeout_s": 300.0}
     cluster.create_secret("hung", b"value")
     cluster.create_service("hangs-on", 24_080, "hung")
     with _run_service(cluster, agent, "hangs-on", "hung") as service:
         draft = {"name": "hangs-on", "uid": 24_080, "gid": 24_080, "health": health}
         spec = {**draft, "references": [{"source": "hung"}]}
         cluster.ok("PUT", "/v1/services/hangs-on", {"spec": spec, "expected_spec_number": 1})
-        wait_until(began.exists, "the check hangs")
-        assert _find_processes(24_080, b"1001")
+        wait_until(lambda: find_sleeps(24_080, 1001), "the check hangs")
         agent.kill()
-        wait_until(lambda: not _find_processes(24_080, b"1001"), "it went with the agent")
+        wait_until(lambda: not find_sleeps(24_080, 1001), "it went with the agent")
         seen = len(service.lines())
         wait_until(lambda: len(service.lines()) > seen, "the service runs on")
-
-
-def _find_processes(uid: int, word: bytes) -> list[str]:
-    """Return the processes of a uid that have `word` on their command line."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if process.stat().st_uid == uid and word in (process / "cmdline").read_bytes():
-                found.append(process.name)
-    return found
 
 
 def test_a_stopped_agent_keeps_the_files_of_its_services(

@@ -19,6 +19,7 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.host.processes import read_environments_and_command_lines
 from tests.processes.e2e.credential_issuer import CredentialIssuer
 
 
@@ -149,16 +150,10 @@ def test_rotation_hook_gets_no_credential_in_its_arguments_or_environment() -> N
         party.wait_for_call(f"{operation} confirm")
         value = cluster.agents[0].read("twitter", "api-key")
         assert value is not None
-        found = [path for path in _list_cmdline_and_environ_files() if value in path.read_bytes()]
-        assert found == []
+        shown = read_environments_and_command_lines()
+        hook = f"{cluster.base}/hooks/party".encode()
+        found = [text for text in (hook, value) if text in shown]
+        assert found == [hook]
         assert value not in cluster.managers[0].log.read_bytes()
         party.release("confirm")
         wait_until(lambda: fetch_rotation(cluster)["done"], "the rotation is over")
-
-
-def _list_cmdline_and_environ_files() -> Iterator[Path]:
-    for entry in Path("/proc").iterdir():
-        for name in ("cmdline", "environ"):
-            with contextlib.suppress(OSError):
-                (entry / name).read_bytes()
-                yield entry / name

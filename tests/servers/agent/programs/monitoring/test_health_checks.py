@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.wire import (
 from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
-from tests.harness.host.processes import list_children
+from tests.harness.host.processes import find_sleeps, list_children
 from tests.servers.agent.programs.services import (
     RED,
     UID,
@@ -108,7 +108,7 @@ async def test_hanging_health_check_is_killed_and_does_not_delay_delivery(config
         health=build_shell_check("exit 0", retries=1),
     )
     async with run_agent_with(config, build_red(hangs), blue) as manager:
-        await poll_until(lambda: len(find_service_pids("3611")) > 1)
+        await poll_until(lambda: len(find_sleeps(UID, 3611)) == 2)
         await assign_services(
             manager, build_red(hangs), build_service_assignment("blue", ("b", 2), uid=UID + 1)
         )
@@ -141,7 +141,7 @@ async def test_hanging_health_checks_do_not_block_check_of_other_service(config:
 async def test_removing_service_kills_its_running_health_check(config: AgentConfig) -> None:
     check = build_shell_check("exec sleep 3612", timeout_s=300.0)
     async with run_agent_with(config, build_red(check)) as manager:
-        await poll_until(lambda: bool(find_service_pids("3612")))
+        await poll_until(lambda: bool(find_sleeps(UID, 3612)))
         await assign_services(manager)
         await poll_until(lambda: not find_service_pids("3612"))
         assert manager.health == []
@@ -156,10 +156,10 @@ async def test_health_check_is_killed_at_agent_stop_and_rerun_after_restart(conf
         async with run_agent(config):
             await wait_for_health_report(manager)
             await assign_services(manager, build_red(check, version=2))
-            await poll_until(lambda: bool(find_service_pids("3613")))
+            await poll_until(lambda: bool(find_sleeps(UID, 3613)))
         await poll_until(lambda: not find_service_pids("3613"))
         async with run_agent(config):
-            await poll_until(lambda: bool(find_service_pids("3613")))
+            await poll_until(lambda: bool(find_sleeps(UID, 3613)))
             assert len(manager.health) == 1
 
 
@@ -195,7 +195,7 @@ async def test_cancelled_health_command_leaves_no_running_or_zombie_process(conf
         with closing(ServiceCommands(config.run_dir)) as commands:
             command = ("/bin/sh", "-c", "setsid sleep 3616 & sleep 3616")
             began = asyncio.create_task(commands.run(RED, "red", command, 300.0))
-            await poll_until(lambda: len(find_service_pids("3616")) >= 2)
+            await poll_until(lambda: len(find_sleeps(UID, 3616)) == 2)
             (server,) = set(list_children(os.getpid())) - others
             (supervisor,) = list_children(server)
             began.cancel()
@@ -219,19 +219,18 @@ def record_calls(function, calls: list[str]):
 
 
 async def test_health_check_does_not_mistake_a_reload_command_for_the_running_service(
-    config: AgentConfig, shared: Path, monkeypatch: pytest.MonkeyPatch
+    config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    began = shared / "began"
     assignment = build_red(
         HealthCheck("process", (), "", 0.5, 5.0, 1),
-        on_change_command=("/bin/sh", "-c", f"touch {began}; exec sleep 3614"),
+        on_change_command=("/bin/sh", "-c", "exec sleep 3614"),
         on_change_timeout_s=60.0,
     )
     async with run_agent_with(config, assignment) as manager:
         assert get_verdict(await wait_for_health_report(manager)) == (False, "not running")
         files = build_service_assignment("red", ("a", 2), uid=UID).files
         await assign_services(manager, msgspec.structs.replace(assignment, files=files))
-        await poll_until(began.exists)
+        await poll_until(lambda: bool(find_sleeps(UID, 3614)))
         report = await wait_for_health_report(manager, 2)
         assert report.mounted == (VersionKey("a", 2),)
         assert get_verdict(report) == (False, "not running")

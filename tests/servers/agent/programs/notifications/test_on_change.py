@@ -17,6 +17,7 @@ from tests.harness.components.running_agent import enrol_agent, poll_until, run_
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.host.processes import find_sleeps
 from tests.servers.agent.programs.services import start_exec
 
 pytestmark = pytest.mark.needs_root
@@ -194,19 +195,16 @@ async def test_failed_reload_command_is_retried_until_it_succeeds(config, monkey
 async def test_hanging_reload_command_is_killed_after_its_timeout(
     config: AgentConfig,
 ):
-    with reachable_directory() as shared:
-        shared.chmod(0o777)
-        began = shared / "began"
-        red = msgspec.structs.replace(
-            build_service_assignment("red", ("a", 1), uid=UID),
-            on_change_command=("sh", "-c", f"echo $$ > {began}; exec sleep 3600"),
-            on_change_timeout_s=3.0,
-        )
-        async with run_agent_with(config, red) as manager:
-            await rotate(manager, red)
-            await poll_until(began.exists)
-            await poll_until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
-            assert len(manager.sessions) == 1
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID),
+        on_change_command=("sh", "-c", "exec sleep 3600"),
+        on_change_timeout_s=3.0,
+    )
+    async with run_agent_with(config, red) as manager:
+        await rotate(manager, red)
+        await poll_until(lambda: bool(find_sleeps(UID, 3600)))
+        await poll_until(lambda: not find_sleeps(UID, 3600))
+        assert len(manager.sessions) == 1
 
 
 async def test_several_rotations_during_a_running_reload_command_cause_only_one_rerun(
@@ -236,20 +234,17 @@ async def test_several_rotations_during_a_running_reload_command_cause_only_one_
 async def test_reload_command_is_killed_when_the_service_is_removed_or_gets_a_new_uid_or_gid(
     config: AgentConfig, changed: dict[str, int] | None
 ) -> None:
-    with reachable_directory() as shared:
-        shared.chmod(0o777)
-        began = shared / "began"
-        red = msgspec.structs.replace(
-            build_service_assignment("red", ("a", 1), uid=UID),
-            on_change_command=("sh", "-c", f"touch {began}; setsid sleep 3600 & exec sleep 3600"),
-            on_change_timeout_s=300.0,
-        )
-        async with run_agent_with(config, red) as manager:
-            await rotate(manager, red)
-            await poll_until(began.exists)
-            left = [] if changed is None else [msgspec.structs.replace(red, **changed)]
-            await manager.push(*left)
-            await poll_until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID),
+        on_change_command=("sh", "-c", "setsid sleep 3600 & exec sleep 3600"),
+        on_change_timeout_s=300.0,
+    )
+    async with run_agent_with(config, red) as manager:
+        await rotate(manager, red)
+        await poll_until(lambda: len(find_sleeps(UID, 3600)) >= 2)
+        left = [] if changed is None else [msgspec.structs.replace(red, **changed)]
+        await manager.push(*left)
+        await poll_until(lambda: not find_sleeps(UID, 3600))
 
 
 @pytest.mark.threat("T-57")
@@ -298,11 +293,3 @@ async def test_agent_keeps_running_if_a_reload_command_cannot_be_started(
         for version in (2, 3):
             await rotate(manager, red, version)
         assert len(manager.sessions) == 1
-
-
-def _is_sleeping(process: Path) -> bool:
-    try:
-        status = (process / "status").read_text()
-        return f"Uid:\t{UID}\t" in status and b"3600" in (process / "cmdline").read_bytes()
-    except OSError:
-        return False
