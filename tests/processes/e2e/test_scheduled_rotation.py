@@ -20,6 +20,7 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.host.processes import read_environments_and_command_lines
+from tests.harness.security.leaks import list_encodings
 from tests.processes.e2e.credential_issuer import CredentialIssuer
 
 
@@ -152,7 +153,7 @@ def test_rotation_hook_gets_no_credential_in_its_arguments_or_environment() -> N
         assert value is not None
         shown = read_environments_and_command_lines()
         hook = f"{cluster.base}/hooks/party".encode()
-        found = [text for text in (hook, value) if text in shown]
+        found = [text for text in (hook, *list_encodings(value)) if text in shown]
         assert found == [hook]
         assert value not in cluster.managers[0].log.read_bytes()
         party.release("confirm")
