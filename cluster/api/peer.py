@@ -9,7 +9,7 @@ client. Rights are checked for each request, in `control.callers` and `control.p
 
 uvicorn does not give the application the peer's certificate. So this module puts the identity into
 the protocol's `app_state`, which uvicorn copies into `scope["state"]` of every request and
-WebSocket. That behaviour is not a public API, so tests/unit/api/test_peer.py checks it against the
+WebSocket. That behaviour is not a public API, so tests/unit/api/test_peer*.py check it against the
 pinned version of uvicorn.
 """
 
@@ -31,6 +31,7 @@ from strongroom.cluster.api.refused import CountRefused, LimitedLog, Refused, ig
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.tls import caller_from_der
+from strongroom.cluster.protocol.api.operators import remove_operator
 from strongroom.cluster.protocol.errors import ClusterError, TooManyRequests, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, Kind
 
@@ -59,6 +60,8 @@ MAX_ANONYMOUS_CONNECTIONS: Final = 512
 
 At this limit, the oldest connection of the busiest IP address is closed to make room.
 """
+LAST_RESPONSE_S: Final = 30.0
+"""How long an operator who has removed themselves can still receive the response to that."""
 
 
 def caller_of(scope: Mapping[str, Any]) -> Caller | None:
@@ -102,6 +105,7 @@ class Connection:
     caller: Caller
     transport: asyncio.Transport
     expiry: asyncio.TimerHandle | None = None
+    awaits_last_response: bool = False
 
 
 class ConnectionRegistry:
@@ -194,9 +198,23 @@ class ConnectionRegistry:
         if not same:
             del self._by_identity[identity]
 
+    def allow_last_response(self, transport: asyncio.BaseTransport) -> None:
+        """Make `cut` wait for a connection that will close itself after its next response."""
+        if watched := self._by_transport.get(transport):
+            watched.awaits_last_response = True
+
     def cut(self, identity: str) -> int:
-        """Close all connections of the SPIFFE id `identity`, and return how many were closed."""
-        return self._cut_all(list(self._by_identity.get(identity, ())), "revoked")
+        """Close all connections of the SPIFFE id `identity`; return how many were closed at once.
+
+        A connection that awaits its last response is closed after `LAST_RESPONSE_S` at the latest.
+        """
+        at_once = []
+        for watched in self._by_identity.get(identity, ()):
+            if watched.awaits_last_response:
+                asyncio.get_running_loop().call_later(LAST_RESPONSE_S, self._cut_if_open, watched)
+            else:
+                at_once.append(watched)
+        return self._cut_all(at_once, "revoked")
 
     def cut_untrusted(self, authorities: Collection[str]) -> int:
         """Close each connection whose client certificate is from a CA that is no longer trusted.
@@ -237,6 +255,10 @@ class ConnectionRegistry:
         oldest.abort()
         return True
 
+    def _cut_if_open(self, watched: Connection) -> None:
+        if watched.transport in self._by_transport:
+            self._cut_all([watched], "revoked")
+
     def _cut_all(self, connections: list[Connection], reason: str) -> int:
         for watched in connections:
             log.info("connection.cut", identity=str(watched.caller.identity), reason=reason)
@@ -256,6 +278,14 @@ class ConnectionRegistry:
 
 
 _TLS_ENDS = (ssl.SSLObject, ssl.SSLSocket)
+
+
+def _is_own_removal(scope: Mapping[str, Any]) -> bool:
+    """Return whether a request asks to remove the operator who sent it."""
+    if scope["method"] != remove_operator.method or (caller := caller_of(scope)) is None:
+        return False
+    own_path = remove_operator.path.format(name=caller.identity.subject)
+    return caller.identity.kind is Kind.OPERATOR and scope["path"] == own_path
 
 
 class PeerHttpProtocol(BoundedHttpProtocol):
@@ -284,6 +314,20 @@ class PeerHttpProtocol(BoundedHttpProtocol):
             transport.abort()
             return
         self.app_state = {**self.app_state, _CALLER: caller, _WHO: _identify(caller)}
+
+    def on_headers_complete(self) -> None:
+        """Start the request. If an operator removes themselves, make it the connection's last.
+
+        The removal would otherwise close this connection before the response is sent. A retry is
+        refused, so the operator could not learn that the removal succeeded.
+        """
+        before = self.cycle
+        super().on_headers_complete()
+        # A queued request must not protect the running one, which could be a backup's download.
+        has_started = self.cycle is not before and not self.pipeline
+        if has_started and _is_own_removal(self.scope):
+            self.cycle.keep_alive = False
+            self.registry.allow_last_response(self.transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Remove the closed connection from the connection registry."""

@@ -236,7 +236,8 @@ def test_team_update_prints_its_changes_and_a_working_undo_command(shell):
 
 
 def test_removing_the_last_admin_prints_working_recovery_commands():
-    with running_cluster(agents=0) as cluster:
+    """This uses etcd, with which a manager usually sees the removal before it has responded."""
+    with running_cluster(agents=0, engine="etcd") as cluster:
         shell, root = open_admin_shell(cluster), CommandLine(cluster.base / "root")
         socket = str(cluster.managers[0].admin_socket)
         shell.ok("operator", "add", "ada", "--role", "admin")  # she has not enrolled
