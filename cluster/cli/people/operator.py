@@ -77,7 +77,12 @@ def add_commands(parser: arguments.Parser) -> None:
         "tokens and other operators: the command lists it, and `status` reports it until "
         "you remove or accept it.",
     )
-    rm.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
+    rm.add_argument(
+        "names",
+        metavar="NAME",
+        nargs="+",
+        help="one or more operator names; your own is removed last",
+    )
     arguments.set_api_handler(rm, _remove, admin_socket=True)
 
     add_leftover_verbs(verbs)
@@ -167,11 +172,12 @@ def _list(args: Namespace) -> None:
 
 def _remove(args: Namespace) -> int:
     connection = connect(args)
+    own = None if args.admin_socket else connection.context
+    own_name = None if own is None else own.operator
 
     def remove(name: str) -> None:
-        own = None if args.admin_socket else connection.context
         # Asked first: an admin who has removed themselves can ask nothing.
-        is_last = (own is None or own.operator == name) and _is_last_admin(connection, name)
+        is_last = (own is None or name == own_name) and _is_last_admin(connection, name)
         response = connection.send(api.remove_operator(name))
         print_result(args, response, f"operator {name} removed", name=response.get("name"))
         if is_last:
@@ -183,6 +189,8 @@ def _remove(args: Namespace) -> int:
         if response.get("leftovers"):
             leftovers = response["leftovers"]
             print_leftovers(args, name, leftovers, response["more_leftovers"])
+            if name == own_name and not is_last:
+                warn("you have removed yourself; another admin must continue, in their own context")
             return
         # Managers of earlier releases list only tokens.
         for token in response["tokens"] if response.get("tokens") else ():
@@ -191,7 +199,8 @@ def _remove(args: Namespace) -> int:
                 f"{token}`"
             )
 
-    return for_each(args.names, remove)
+    # The caller comes last, because they can remove nobody afterwards.
+    return for_each(sorted(args.names, key=lambda name: name == own_name), remove)
 
 
 def _is_last_admin(connection: Connection, name: str) -> bool:

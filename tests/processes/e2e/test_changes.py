@@ -251,3 +251,20 @@ def test_removing_the_last_admin_prints_working_recovery_commands():
             shell.ok(*enrol.split(), stdin=token.encode())
             assert removal.code == 0
             assert shell.json("secret", "ls") == []
+
+
+def test_admin_who_names_themselves_first_removes_all_and_leaves_commands_for_another(shell):
+    leaver = CommandLine(shell.home.parent / "leaver")
+    (manager,) = shell.json("manager", "ls")
+    token = shell.ok("operator", "add", "leaver", "--role", "admin").encode()
+    leaver.ok("operator", "enrol", "--manager", manager["join_address"], stdin=token)
+    for name in ("colleague", "leftover"):
+        leaver.ok("operator", "add", name, "--role", "auditor")
+
+    removal = leaver.run("operator", "rm", "leaver", "colleague")
+    assert removal.code == 0
+    assert "another admin" in removal.stderr
+    (advice,) = re.findall(r"^  strongroom (.*)", removal.stdout, re.MULTILINE)
+    shell.ok(*advice.split())
+    remaining = set(shell.ok("operator", "ls", "-q").split())
+    assert remaining.isdisjoint({"leaver", "colleague", "leftover"})
