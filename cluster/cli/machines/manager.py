@@ -32,6 +32,12 @@ def remove(args: Namespace) -> int:
             args, response, f"manager {name} is being removed", name=response.get("name")
         )
         return output.ExitCode.DONE
+    if is_gone is None:
+        return output.complain(
+            f"it is not known whether manager {name} is removed: no manager answers, and a removed "
+            "manager stops; as root on another manager, run `strongroom manager ls --admin-socket`",
+            output.ExitCode.STILL_WAITING,
+        )
     if not is_gone:
         return output.complain(
             f"manager {name} is not removed yet: the engine waits for the other managers to "
@@ -46,8 +52,8 @@ def remove(args: Namespace) -> int:
     return output.ExitCode.DONE
 
 
-def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: float) -> bool:
-    """Return whether the manager disappeared from the list of managers in time."""
+def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: float) -> bool | None:
+    """Return whether the manager left the list of managers in time; None if nobody answers."""
     until = connection.wait_limit.begin(timeout_s, is_final=True)
     while True:
         try:
@@ -61,7 +67,7 @@ def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: floa
             return True
         if connection.clock.monotonic_s() >= until:
             output.clear_progress()
-            return False
+            return None if managers is None else False
         output.show_progress("waiting until its engine member is removed")
         time.sleep(POLL_S)
 

@@ -1,5 +1,6 @@
 """Tests `strongroom manager rm` when etcd is slow to remove the manager from its cluster."""
 
+from strongroom.cluster.client import connection
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
@@ -24,3 +25,15 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     (warning,) = done.err.splitlines()
     assert DISK in warning
     assert [request.path for request in manager.requests].count("/v1/managers") == 2
+
+
+def test_manager_rm_reports_an_unknown_outcome_if_no_manager_answers_afterwards(
+    run: Run, manager: Canned, context: Context, monkeypatch
+) -> None:
+    """This happens on the admin socket of the removed manager, which stops once it is removed."""
+    monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
+    manager.on("DELETE /v1/managers/m3", (200, REMOVING))
+    manager.on("GET /v1/managers", (503, {"error": {"code": "unavailable", "message": "stopping"}}))
+    done = run("manager", "rm", "m3", "--timeout", "0s")
+    assert done.code == 4
+    assert "not known whether manager m3 is removed" in done.err
