@@ -54,7 +54,7 @@ part-new-etcd: test-tools ## Upgrades of etcd; set STRONGROOM_TEST_ETCD_36 and _
 
 part-newest-dependencies: venv tools ## The main job, routes and listeners on the newest dependencies, without lock or caps
 	@tools/test_newest_dependencies.sh $(ARGS) tests/main_job \
-		tests/unit/api/test_{application,listener_bounded_requests,peer}.py
+		tests/unit/api/test_{application,listener_bounded_requests,peer,peer_own_removal}.py
 
 part-features: ## Types and the main job without each feature, and without all of them
 	@$(MAKE) test-features
