@@ -34,8 +34,8 @@ def remove(args: Namespace) -> int:
         return output.ExitCode.DONE
     if is_gone is None:
         return output.complain(
-            f"it is not known whether manager {name} is removed: no manager answers, and a removed "
-            "manager stops; as root on another manager, run `strongroom manager ls --admin-socket`",
+            f"manager {name} is not removed yet, or its removal cannot be confirmed: no manager "
+            "answers; as root on another manager, run `strongroom manager ls --admin-socket`",
             output.ExitCode.STILL_WAITING,
         )
     if not is_gone:

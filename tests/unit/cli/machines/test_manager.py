@@ -36,4 +36,4 @@ def test_manager_rm_reports_an_unknown_outcome_if_no_manager_answers_afterwards(
     manager.on("GET /v1/managers", (503, {"error": {"code": "unavailable", "message": "stopping"}}))
     done = run("manager", "rm", "m3", "--timeout", "0s")
     assert done.code == 4
-    assert "not known whether manager m3 is removed" in done.err
+    assert "manager m3 is not removed yet, or its removal cannot be confirmed" in done.err
