@@ -44,6 +44,12 @@ class Credential:
 
     version: VersionNumber
     value: SecretBytes | None
+    is_revoked: bool = False
+    """Whether a hook has revoked this version. Only the built-in database hooks receive this field.
+
+    A rollback can make a revoked version primary, and so the `previous` of the next rotation. Its
+    password may have leaked, so that rotation must not make it work again.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.rules.rotations.revocations import active_versions
+from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.hook.contract import OWN_HOOKS, Credential, HookAction, HookCall
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound
@@ -113,9 +114,12 @@ class HookCaller:
 
     def _open(self, secret: SecretRecord, number: VersionNumber) -> Credential:
         try:
-            return Credential(number, self.holder.store.open_value(SecretId(secret.id), number))
+            value = self.holder.store.open_value(SecretId(secret.id), number)
         except VersionNotFound:
-            return Credential(number, None)
+            value = None
+        version = versions.find(secret, number)
+        is_revoked = version is not None and version.revoked is not None
+        return Credential(number, value, is_revoked)
 
     def _is_database_hook(self, name: str) -> bool:
         with suppress(HookFailed):

@@ -120,12 +120,13 @@ async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult
     if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
         return await _revoke(server, call, timeout_s)
     password = text_of(call.new)
-    in_use = passwords_of([call.previous, *call.active])
-    found = await _inspect(server, timeout_s, in_use)
+    found = await _inspect(server, timeout_s, passwords_of([call.previous, *call.active]))
     if call.action is HookAction.PREPARE:
         _check_setup(found, call)
+        previous = [] if call.previous.is_revoked else passwords_of([call.previous])
+        in_use = [*previous, *passwords_of(call.active)]
         existing = found.account.rules if found.account else [rule_of(old) for old in in_use]
-        added = [rule_of(valid) for valid in (*passwords_of([call.previous]), password)]
+        added = [rule_of(valid) for valid in (*previous, password)]
         await found.set_rules([rule for rule in (*existing, *added) if rule != NO_PASSWORD])
     elif found.account is not None and rule_of(password) not in found.account.rules:
         raise CredentialRefused(f"account {server.account} no longer has the new password")

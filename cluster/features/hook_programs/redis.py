@@ -47,7 +47,8 @@ async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResul
         was_rotated = _was_rotated(call, state)
         # Also before the change: a server that cannot save must not be changed.
         await save_users(server, state.info, was_rotated=was_rotated)
-        rules = [f"#{_digest(valid)}" for valid in (*passwords_of([call.previous]), password)]
+        previous = [] if call.previous.is_revoked else passwords_of([call.previous])
+        rules = [f"#{_digest(valid)}" for valid in (*previous, password)]
         await redis_client.execute(server, ("ACL", "SETUSER", server.account, *rules))
         await save_users(server, state.info, was_rotated=was_rotated)
     elif not _is_among(_digest(password), state.digests):

@@ -23,6 +23,7 @@ class RecordedCall:
     version: int
     previous: int
     active: tuple[int, ...] = ()
+    is_previous_revoked: bool = False
 
 
 @dataclass
@@ -58,7 +59,9 @@ class CredentialIssuer(HookDirectory):
         """Record and apply a hook call, with the failures that the test has configured."""
         self.check(name)
         versions = call.new.version, call.previous.version, tuple(c.version for c in call.active)
-        self.calls.append(RecordedCall(call.operation, call.action, *versions))
+        self.calls.append(
+            RecordedCall(call.operation, call.action, *versions, call.previous.is_revoked)
+        )
         if self.hangs is not None:
             await self.hangs.wait()
         if call.action in self.refuses:

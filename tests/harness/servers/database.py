@@ -6,6 +6,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -50,12 +51,14 @@ async def call_db_hook(
     *,
     active: Sequence[str] = (),
     old_version: int = 1,
+    is_old_revoked: bool = False,
 ) -> HookResult:
     """Call the hook `db` with one action of a rotation from the value `old` to `new`."""
     others = tuple(
         build_hook_credential(number, value) for number, value in enumerate(active, start=10)
     )
-    pair = build_hook_credential(old_version + 1, new), build_hook_credential(old_version, old)
+    previous = replace(build_hook_credential(old_version, old), is_revoked=is_old_revoked)
+    pair = build_hook_credential(old_version + 1, new), previous
     return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
 
 

@@ -129,6 +129,25 @@ async def test_mariadb_accepts_old_and_new_password_until_one_is_revoked(
     assert "canary" not in (server / "log").read_text()
 
 
+@pytest.mark.parametrize("reads_rules", ["from the table", "by a login", "never"])
+async def test_rotation_away_from_a_revoked_password_does_not_add_it_again(
+    server: Path, tmp_path: Path, reads_rules: str
+) -> None:
+    if reads_rules == "from the table":
+        run_as_root(server, READ_RIGHT)
+    hooks = write_hook(server, tmp_path)
+    await run_hook_test(hooks, OLD)
+    assert try_old_and_new(server) == (False, False)
+    for action in (HookAction.PREPARE, HookAction.CONFIRM, HookAction.RETIRE):
+        if reads_rules == "never":  # the hook has no client certificate, so its logins fail
+            run_as_root(server, "ALTER USER web@localhost REQUIRE X509")
+        result = await call_db_hook(hooks, action, NEW, OLD, active=["first"], is_old_revoked=True)
+        run_as_root(server, "ALTER USER web@localhost REQUIRE NONE")
+        assert result.checked == (reads_rules != "never")
+        assert try_old_and_new(server) == (False, True)
+        assert mariadb_admits(server, "web", "first")
+
+
 async def test_hook_test_command_reports_wrong_settings_without_changing_mariadb(
     server: Path, tmp_path: Path
 ) -> None:

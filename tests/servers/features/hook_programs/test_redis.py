@@ -81,6 +81,20 @@ async def test_redis_accepts_old_and_new_password_until_one_is_revoked(
     )
 
 
+async def test_rotation_away_from_a_revoked_password_does_not_add_it_again(
+    server: tuple[Path, Path], tmp_path: Path
+) -> None:
+    base, _users = server
+    hooks = write_hook(base, tmp_path)
+    await run_hook_test(hooks, OLD)
+    assert try_old_and_new(base) == (False, False)
+    for action in (HookAction.PREPARE, HookAction.CONFIRM, HookAction.RETIRE):
+        result = await call_db_hook(hooks, action, NEW, OLD, active=["first"], is_old_revoked=True)
+        assert result.checked
+        assert try_old_and_new(base) == (False, True)
+        assert redis_admits(base, "web", "first")
+
+
 async def test_hook_test_command_reports_wrong_settings_without_changing_redis(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
