@@ -58,7 +58,13 @@ def test_saved_incremental_backup_in_backup_format_2_still_decrypts() -> None:
 
 @pytest.mark.parametrize(
     ("name", "store_format"),
-    [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5), ("backup_v0_7_0", 6)],
+    [
+        ("backup_v0_3_0", 3),
+        ("backup_v0_4_0", 4),
+        ("backup_v0_5_0", 5),
+        ("backup_v0_7_0", 6),
+        ("backup_v0_8_0", 7),
+    ],
 )
 def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, store_format: int):
     known = json.loads((HERE / f"{name}.json").read_text())
@@ -76,7 +82,15 @@ def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, sto
 
 @pytest.mark.parametrize(
     "name",
-    ["backup_v1", "backup_v2", "backup_v0_3_0", "backup_v0_4_0", "backup_v0_5_0", "backup_v0_7_0"],
+    [
+        "backup_v1",
+        "backup_v2",
+        "backup_v0_3_0",
+        "backup_v0_4_0",
+        "backup_v0_5_0",
+        "backup_v0_7_0",
+        "backup_v0_8_0",
+    ],
 )
 def test_saved_records_that_contain_keys_reencode_to_identical_bytes(name: str) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from tests.harness.clusters.running import wait_until
-from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, Release, ReleaseCluster
+from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, V8, Release, ReleaseCluster
 
 _QUERIES_1: Final = (
     "secret ls", "secret inspect db-password", "secret where db-password", "secret rotation made",
@@ -36,9 +36,10 @@ _QUERIES_5: Final = (
 )  # fmt: skip
 _QUERIES_6: Final = ("secret inspect revoked", "secret rotation revoked", "service ps revoked")
 _QUERIES_7: Final = ("service inspect absolute", "service ps absolute")
+_QUERIES_8: Final = ("secret inspect flat-password", "service inspect flat", "service ps flat")
 _QUERIES: Final = {
     V1: _QUERIES_1, V2: _QUERIES_2, V3: _QUERIES_3, V4: _QUERIES_4, V5: _QUERIES_5,
-    V6: _QUERIES_6, V7: _QUERIES_7,
+    V6: _QUERIES_6, V7: _QUERIES_7, V8: _QUERIES_8,
 }  # fmt: skip
 """The read-only commands that show the objects created by each release's script."""
 

@@ -57,8 +57,9 @@ V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
 V5: Final = Release("0.5.0", REPOSITORY / "build" / "release-0.5.0", 5)
 V6: Final = Release("0.6.0", REPOSITORY / "build" / "release-0.6.0", 5)
 V7: Final = Release("0.7.0", REPOSITORY / "build" / "release-0.7.0", 6)
+V8: Final = Release("0.8.0", REPOSITORY / "build" / "release-0.8.0", 7)
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
-RELEASED: Final = (V1, V2, V3, V4, V5, V6, V7)
+RELEASED: Final = (V1, V2, V3, V4, V5, V6, V7, V8)
 OLDER: Final = frozenset(RELEASED[:-1])
 """All releases but the newest. Only `make test-all` runs them; `.ci/run` only reads their data."""
 

@@ -18,6 +18,7 @@ from tests.harness.release.releases import (
     V5,
     V6,
     V7,
+    V8,
     Release,
     ReleaseCluster,
 )
@@ -43,13 +44,16 @@ _STORIES = {
     (V6, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
     (NEW, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
     (V7, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (NEW, V8, "sqlite"): (V1, V2, V3, V4, V5, V6, V7, V8),
+    (V8, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7, V8),
     (V2, V2, "sqlite"): (V1, V2),
     (V3, V3, "sqlite"): (V1, V2, V3),
     (V4, V4, "sqlite"): (V1, V2, V3, V4),
     (V5, V5, "sqlite"): (V1, V2, V3, V4, V5),
     (V6, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
     (V7, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
-    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (V8, V8, "sqlite"): (V1, V2, V3, V4, V5, V6, V7, V8),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7, V8),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
@@ -58,6 +62,7 @@ _STORIES = {
     (V5, V5, "etcd"): (V2, V3, V4, V5),
     (V6, V6, "etcd"): (V2, V3, V4, V5, V6),
     (V7, V7, "etcd"): (V2, V3, V4, V5, V6, V7),
+    (V8, V8, "etcd"): (V2, V3, V4, V5, V6, V7, V8),
 }
 
 

@@ -16,7 +16,7 @@ from tests.harness.release.comparison import (
     find_regressions,
     mask_cluster_specifics,
 )
-from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, Release
+from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, V8, Release
 from tests.harness.release.story import LineResult, read_story
 from tests.processes.release.fixtures import ClusterFactory
 
@@ -108,6 +108,7 @@ def test_compatibility_test_commands_succeed_on_release_0_6_0(
     assert any('"repair"' in result.stdout for result in expected[-len(read_story(V6)) :])
 
 
+@pytest.mark.long
 def test_compatibility_test_commands_succeed_on_release_0_7_0_unless_meant_to_fail(
     filled_cluster: ClusterFactory,
 ):
@@ -115,6 +116,11 @@ def test_compatibility_test_commands_succeed_on_release_0_7_0_unless_meant_to_fa
     refused = [result for result in expected[-len(read_story(V7)) :] if result.code]
     assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused
     assert "--yes" in refused[0].stderr
+
+
+def test_compatibility_test_commands_succeed_on_release_0_8_0(filled_cluster: ClusterFactory):
+    _, expected = filled_cluster(V8, V8)
+    assert [result for result in expected[-len(read_story(V8)) :] if result.code] == []
 
 
 def _list_breaking_changes(expected: LineResult, actual: LineResult) -> list[str]:

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V5, V6, V7, ReleaseCluster, pair_with_current
+from tests.harness.release.releases import NEW, V5, V6, V7, V8, ReleaseCluster, pair_with_current
 from tests.harness.release.third_party import CredentialServer
 
 pytestmark = pytest.mark.needs_root
@@ -16,7 +16,7 @@ def list_lockouts(site):
     return [finding["why"] for finding in findings if finding["code"] == "lockout_expected"]
 
 
-@pytest.mark.parametrize(("writer", "reader"), pair_with_current([V5, V6, V7]), ids=str)
+@pytest.mark.parametrize(("writer", "reader"), pair_with_current([V5, V6, V7, V8]), ids=str)
 def test_warning_that_rotation_will_lock_out_an_application_survives_upgrade_and_downgrade(
     writer, reader
 ):

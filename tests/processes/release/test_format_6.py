@@ -4,11 +4,11 @@ import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import V7, ReleaseCluster, pair_with_current
+from tests.harness.release.releases import NEW, V7, V8, ReleaseCluster, pair_with_current
 
 pytestmark = [
     pytest.mark.needs_root,
-    pytest.mark.parametrize(("writer", "reader"), pair_with_current([V7]), ids=str),
+    pytest.mark.parametrize(("writer", "reader"), pair_with_current([V7, V8]), ids=str),
 ]
 
 
@@ -20,10 +20,11 @@ def test_recorded_expiry_time_of_service_certificates_survives_upgrade_and_downg
     The manager records when the last of them expires.
     """
     reduce = ("ca", "update", "--service-ttl", "10m")
+    earlier = reader if writer is NEW else writer
     with empty_cluster() as cluster:
-        site = ReleaseCluster.initialise(cluster, V7, V7)
+        site = ReleaseCluster.initialise(cluster, earlier, earlier)
         admin, (manager,) = site.admin, cluster.managers
-        site.add_agent(V7)
+        site.add_agent(earlier)
         site.restart(manager, writer)
         end = admin.json(*reduce)["longer_certificates_end_at"]
         assert end
@@ -34,8 +35,9 @@ def test_recorded_expiry_time_of_service_certificates_survives_upgrade_and_downg
 
 def test_root_ca_rotation_finishes_after_upgrade_or_downgrade(writer, reader):
     rotate = ("ca", "rotate", "root", "--yes")
+    earlier = reader if writer is NEW else writer
     with empty_cluster() as cluster:
-        site = ReleaseCluster.initialise(cluster, V7, V7, "--service-ttl", "20s")
+        site = ReleaseCluster.initialise(cluster, earlier, earlier, "--service-ttl", "20s")
         admin, (manager,), node = site.admin, cluster.managers, site.add_agent(writer)
         load_identity = DataDirectory(node.data_dir).fetch_identity
         old_roots = load_identity().bundle.roots

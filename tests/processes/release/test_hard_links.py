@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
 from tests.harness.documentation.how_to_pages import read_page_commands
-from tests.harness.release.releases import NEW, V5, V6, V7, ReleaseCluster, switch_release
+from tests.harness.release.releases import NEW, V5, V6, V7, V8, ReleaseCluster, switch_release
 
 pytestmark = pytest.mark.needs_root
 
@@ -52,7 +52,7 @@ def convert_files(node):
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
 
 
-@pytest.mark.parametrize("earlier", [V5, V6, V7], ids=str)
+@pytest.mark.parametrize("earlier", [V5, V6, V7, V8], ids=str)
 def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
     with empty_cluster() as cluster, ExitStack() as stack:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)

@@ -4,14 +4,14 @@ import pytest
 
 from strongroom.cluster.features.setup import units
 from strongroom.cluster.features.setup.record import Record
-from tests.harness.release.releases import RELEASED, V4, V7
+from tests.harness.release.releases import RELEASED, V4, V7, V8
 from tests.processes.e2e import under_systemd
 from tests.processes.e2e.under_systemd import base, systemd  # noqa: F401  # fixtures
 
 pytestmark = pytest.mark.needs_root
 
 
-@pytest.mark.parametrize("release", [V4, V7], ids=str)
+@pytest.mark.parametrize("release", [V4, V7, V8], ids=str)
 def test_cluster_runs_under_systemd_units_of_earlier_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time

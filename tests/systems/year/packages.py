@@ -13,7 +13,13 @@ import tomllib
 from tests.harness.documentation.how_to_pages import ROOT
 from tests.harness.host.booted import UID
 
-RELEASES = {"0.4.0": "e9b62155", "0.5.0": "6f64bc6a", "0.6.0": "01b9878f", "0.7.0": "64a77e55"}
+RELEASES = {
+    "0.4.0": "e9b62155",
+    "0.5.0": "6f64bc6a",
+    "0.6.0": "01b9878f",
+    "0.7.0": "64a77e55",
+    "0.8.0": "3485f0fb",
+}
 
 
 def run_git(*words):

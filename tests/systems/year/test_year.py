@@ -236,18 +236,18 @@ def test_installation_survives_a_year_of_upgrades_outages_and_restores():
             assert len(owner.typed) <= YEAR[event], owner.typed
 
 
-def test_installation_of_release_0_7_0_keeps_working_after_an_upgrade():
-    """The main test of this module upgrades only from release 0.4.0. Release 0.7.0 has different
+def test_installation_of_release_0_8_0_keeps_working_after_an_upgrade():
+    """The main test of this module upgrades only from release 0.4.0. Release 0.8.0 has different
     systemd units and a newer store format, so an upgrade from it needs a separate test.
     """
 
-    def an_upgrade_from_0_7_0(owner):
-        an_upgrade(owner, "0.7.0")
+    def an_upgrade_from_0_8_0(owner):
+        an_upgrade(owner, "0.8.0")
 
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.7.0"]), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.8.0"]), SETUP)
         owner.deploy()
-        owner.live_through(an_upgrade_from_0_7_0)
+        owner.live_through(an_upgrade_from_0_8_0)
 
 
 def test_application_can_log_in_after_all_machines_fail_and_a_backup_is_restored():
