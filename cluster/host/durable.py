@@ -5,7 +5,8 @@ directory is flushed. Use `NewFile` to write large content in pieces. Never use 
 secret's value, which must not reach a disk.
 
 A deleted or replaced file stays readable in the disk's free blocks. So use `erase` and
-`replace_and_erase` for a file that contains a key. Source: rename(2), fsync(2), flock(2), fcntl(2).
+`replace_and_erase` for a file that contains a key, unless a container may have mounted the file and
+still needs that key. Source: rename(2), fsync(2), flock(2), fcntl(2).
 """
 
 import fcntl
@@ -77,11 +78,11 @@ def erase(path: Path) -> None:
             remove(path)
 
 
-def replace_and_erase(path: Path, content: bytes, *, shared: bool = False) -> None:
+def replace_and_erase(path: Path, content: bytes) -> None:
     """Write a key file as `replace` does, and then overwrite the old content as `erase` does."""
-    erase(_temporary_path(path, shared=shared))  # a crash may have left a key in it
+    erase(_temporary_path(path, shared=False))  # a crash may have left a key in it
     with _overwriting_afterwards(path):
-        replace(path, content, shared=shared)
+        replace(path, content)
 
 
 def advise_erasing(path: Path | str, *, sudo: bool = False) -> str:
