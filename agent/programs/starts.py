@@ -1,8 +1,8 @@
 """Records which secret files each program started with.
 
-`exec` writes the records, and the agent reads them. Only two kinds of program have a record: those
-with secrets in their environment, and those that `exec` restarts on a change. Both kinds cannot
-load new files while they run.
+`exec` writes the records, and the agent reads them. Normally only two kinds of program have a
+record: those with secrets in their environment, and those that `exec` restarts on a change. Both
+kinds cannot load new files while they run. After a failed restart, any program but a job gets one.
 
 A record contains neither secret values nor their hashes. It is valid as long as its `exec` process
 runs, even if the agent restarts.
@@ -25,14 +25,18 @@ from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"
 
-State = Literal["fixed", "starting", "unproven", "running", "failed", "crashed", "aborted"]
+State = Literal[
+    "plain", "fixed", "starting", "unproven", "running", "failed", "crashed", "aborted", "succeeded"
+]
 """The state of a program that runs under `exec`.
 
-`fixed` means that `exec` does not restart the program when its files change. `crashed` means that
-the program's first start failed, and `aborted` that `exec` itself failed during a restart.
-`agent.programs.restart` explains the other states.
+`plain` and `fixed` mean that `exec` does not restart the program when its files change; a `fixed`
+program has them in its environment. `crashed` means that the program's first start failed,
+`aborted` that `exec` itself failed during a restart, and `succeeded` that the program exited with 0
+by itself. `agent.programs.restart` explains the other states.
 """
 FATAL: Final = frozenset({"crashed", "aborted"})
+ENDED: Final = FATAL | {"succeeded"}
 """The states in which `exec` exits."""
 
 
@@ -114,7 +118,7 @@ class StartRecord:
 def load_starts(run_dir: Path) -> Iterator[Start]:
     """Yield the start records of running programs, and delete the records of ended programs.
 
-    A crashed program's record is yielded one last time, so that the agent learns of the crash.
+    A record that says how its program ended is yielded one last time, for the agent to learn that.
     """
     for record in sorted((run_dir / _DIRECTORY).glob("*")):
         with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local
@@ -124,5 +128,5 @@ def load_starts(run_dir: Path) -> Iterator[Start]:
                 record.unlink()
             if not record.suffix:
                 fields = json.loads(content)
-                if not has_ended or fields["state"] in FATAL:
+                if not has_ended or fields["state"] in ENDED:
                     yield Start(*(fields[name] for name in Start._fields))

@@ -70,6 +70,8 @@ class ServiceDescription:
 
     `agent.programs.starts` records these strings when a program starts.
     """
+    has_failed: bool = False
+    """Whether a restart has failed, so that the agent needs to see any program run."""
     has_certificate: bool = False
     certificate_fault: str = ""
     """Why the service's certificate could not be renewed, or "".
@@ -91,6 +93,8 @@ class LocalApi:
     The result is true as soon as the agent receives the signing policy, even if the service's mount
     has not been updated yet.
     """
+    has_failed: Callable[[str], bool] = lambda _service_id: False
+    """A function that returns whether a service has yet to recover from a failed restart."""
 
     def explain_refusal(self, service: str) -> str:
         """Return why a service is forbidden to use its socket, or "" if it is allowed.
@@ -168,6 +172,7 @@ class LocalApi:
                     hidden=(str(self.config.data_dir), str(self.config.mount_root)),
                     logs=service.logs,
                     has_account=bool(service.account),
+                    has_failed=self.has_failed(service_id),
                     has_certificate=service.certificate,
                     service_id=service_id,
                     complete=self.table.mount_of(service_id).is_complete

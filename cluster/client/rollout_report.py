@@ -67,10 +67,14 @@ def describe_failed_program(progress: RolloutProgress) -> str:
         return ""
     if repair := progress.get("repair"):
         return f"{progress['reason']}; {describe_revoked(progress.get('version'), repair)}"
-    way_back = "rotate to a value that works"
-    if version := progress.get("rollback_version"):
-        way_back = f"go back with `strongroom secret rollback {progress['name']} --to {version}`"
+    way_back = _advise_rollback(progress) or "rotate to a value that works"
     return f"{progress['reason']}; fix the program, or {way_back}"
+
+
+def _advise_rollback(progress: RolloutProgress) -> str:
+    if not (version := progress.get("rollback_version")):
+        return ""
+    return f"go back with `strongroom secret rollback {progress['name']} --to {version}`"
 
 
 def name_tasks(tasks: list[DoubtedTask], *doubts: Doubt) -> str:
@@ -89,6 +93,9 @@ def list_doubts(tasks: list[DoubtedTask], *, awaits_checks: bool) -> list[str]:
     named = {
         NOT_PROVEN: name_tasks(tasks, *RESTART_UNDER_WAY, *pending),
         "the health check fails": name_tasks(tasks, Doubt.CHECK_FAILED),
+        "nothing has run with this value since a program failed, so the last good one stays": (
+            name_tasks(tasks, Doubt.NOT_RUN)
+        ),
     }
     return [f"{what}: {names}; see `strongroom status`" for what, names in named.items() if names]
 
@@ -108,6 +115,7 @@ def advise_repair(progress: RolloutProgress, *, went_back: bool) -> str:
     repair = "give it a value that works"
     if command := progress.get("repair") or progress.get("way_forward"):
         repair += f" with `{command}`"
+    repair = _advise_rollback(progress) or repair
     if went_back:
         return f"the rollback took effect, so do not repeat it; fix the program, or {repair}"
     if progress["what"] == "service" and not progress.get("before_unfit"):
@@ -123,11 +131,11 @@ def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
     """
     text = f"on {describe_reach(progress)}: {reason}"
     targets = progress["targets"]
-    if not any(target.get("state") == "failed" for target in targets):
-        return text
-    sent = {target["node"] for target in targets if target.get("state") in {"failed", "released"}}
-    nodes = ", ".join(_shortened(sorted(sent)))
-    return f"{text}; the change was already sent to {nodes}, and the pause does not undo it"
+    if any(target.get("state") == "failed" for target in targets):
+        sent = (target for target in targets if target.get("state") in {"failed", "released"})
+        nodes = ", ".join(_shortened(sorted({target["node"] for target in sent})))
+        text += f"; the change was already sent to {nodes}, and the pause does not undo it"
+    return f"{text}; {progress['unrevoked']}" if "unrevoked" in progress else text
 
 
 def describe_revoked(version: int | None, repair: str) -> str:

@@ -9,6 +9,7 @@ _SEVERITIES: Final[dict[str, str]] = {
     State.HEALTHY: "good",
     State.FILES_IN_PLACE: "good",
     State.CERTIFICATE_INVALID: "warn",
+    State.NOT_RUN: "warn",
     State.STARTING: "warn",
     State.WAITS_FOR_FILES: "warn",
 }

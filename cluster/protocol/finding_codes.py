@@ -72,6 +72,7 @@ class Code(StrEnum):
     SERVICE_IDS_OUT_OF_RANGE = auto()
     NOTIFICATION_FAILED = auto()
     PROGRAM_OUTDATED = auto()
+    PROGRAM_NOT_RUN = auto()
     PROGRAM_WITHOUT_FILES = auto()
     FILES_WITHOUT_TASK = auto()
     TMPFS_TOO_SMALL = auto()

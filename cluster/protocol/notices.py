@@ -20,6 +20,12 @@ UNPROVEN: Final = "the restarted program has run only for a short time"
 The program already has the current files, so this is no failure. The notice only makes a rollout
 wait, in case the program crashes.
 """
+NOT_RUN: Final = "no program has worked since one failed"
+"""The notice for a service whose restart has failed, while nothing says that it still would.
+
+For example, the program is stopped and its files were replaced. No rollout waits for this, but the
+last good versions of the service's secrets stay.
+"""
 OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
 """The prefix of the status text that lists programs with an old secret in their environment."""
 RESTART_ADVICE: Final = "restart it, or use `exec --restart-on-change`"
@@ -31,6 +37,7 @@ The agent sends the reason separately, in its VolumeReport.
 """
 
 UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
+_DOUBTS: Final = frozenset({UNPROVEN, NOT_RUN})
 _SEPARATOR: Final = "; "
 
 
@@ -47,14 +54,14 @@ def parts_of(notice: str) -> list[str]:
 def outstanding_in(notice: str) -> str:
     """Return the parts of `notice` that report unfinished or failed work.
 
-    Only `UNPROVEN` is dropped, because it describes a restart that has finished.
+    `UNPROVEN` and `NOT_RUN` are dropped, because the agent has nothing left to do for them.
     """
-    return join_notices(*(part for part in parts_of(notice) if part != UNPROVEN))
+    return join_notices(*(part for part in parts_of(notice) if part not in _DOUBTS))
 
 
 def failure_in(notice: str) -> str:
     """Return the parts of the status text `notice` that report a failure, or ""."""
-    return join_notices(*(part for part in parts_of(notice) if part not in {*UNDER_WAY, UNPROVEN}))
+    return join_notices(*(part for part in parts_of(notice) if part not in UNDER_WAY | _DOUBTS))
 
 
 def owes_notification(notice: str) -> bool:
@@ -63,7 +70,7 @@ def owes_notification(notice: str) -> bool:
     A notification is a signal, an on-change command, or a request to restart a container.
     """
     return not all(
-        part in {RESTARTING, RESTART_FAILED, UNPROVEN}
+        part in {RESTARTING, RESTART_FAILED, *_DOUBTS}
         or part.startswith(OLD_ENVIRONMENT)
         or RESTART_ADVICE.startswith(part)  # managers cut a long notice
         for part in parts_of(notice)

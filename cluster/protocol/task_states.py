@@ -15,6 +15,7 @@ class State(StrEnum):
     UNHEALTHY = auto()
     LACKS_ROOM = auto()
     CERTIFICATE_INVALID = auto()
+    NOT_RUN = auto()
     WAITS_FOR_FILES = auto()
     STARTING = auto()
     HEALTHY = auto()
@@ -31,6 +32,8 @@ class Doubt(StrEnum):
     """The program was restarted so recently that it may still crash."""
     CHECK_FAILED = auto()
     CHECK_PENDING = auto()
+    NOT_RUN = auto()
+    """The program failed with earlier files, and has not run with these."""
 
 
 RESTART_UNDER_WAY: Final = frozenset({Doubt.RESTARTING, Doubt.UNPROVEN})

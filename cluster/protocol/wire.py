@@ -66,6 +66,8 @@ NOTICES: Final = "notices"
 
 An older manager treats any text there as a failure, even if a restart is merely under way.
 """
+LAST_GOOD: Final = "last-good"
+"""The capability of a manager to recognise the notice `NOT_RUN`, which is no failure."""
 MAX_INVENTORY_PARTS: Final = 128
 """The maximum number of Inventory messages in response to one InventoryRequest."""
 MAX_BLOCKED_CONTAINERS: Final = 64

@@ -13,7 +13,7 @@ from typing import Final
 
 from strongroom.agent.features.volume_plugin.engine import KILLED, Engine, InspectedContainer
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from strongroom.agent.programs.restart import PROBATION_S, PROOF_S
+from strongroom.agent.programs.restart import PROBATION_S, PROOF_S, find_proof_s
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
 from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN
 
@@ -36,6 +36,7 @@ class _Probation:
     """
     notice: str = UNPROVEN
     running_s: float = 0.0
+    proof_s: float = PROOF_S
     restart_count: int | None = None
     has_lost_sidecars: bool = False
     """Whether a crash has cut off the container's sidecars again."""
@@ -58,12 +59,13 @@ class _Probation:
         else:
             self.is_down = False
         if has_crashed:
+            self.proof_s = max(self.proof_s, find_proof_s(self.running_s))
             self.notice, self.running_s = RESTART_FAILED, 0.0
             self.has_lost_sidecars = True
         elif state.status != "restarting":
             self.has_started = True
             self.running_s += PERIOD_S
-        if self.notice != RESTART_FAILED:
+        if self.notice != RESTART_FAILED or self.running_s >= self.proof_s:
             proof = UNPROVEN if self.running_s < PROOF_S else ""
             self.notice = proof if self.running_s else RESTARTING
         return self.running_s < PROBATION_S

@@ -101,6 +101,7 @@ class HealthChecks:
         group: asyncio.TaskGroup,
         *,
         finds_programs: bool = True,
+        note_proof: Callable[[str], None] = lambda _service_id: None,
     ) -> None:
         """Set up the health checks.
 
@@ -109,7 +110,9 @@ class HealthChecks:
         - `path_of` maps a service id to the directory of its files. It raises KeyError if the
           service is not mounted.
         - `finds_programs` says whether the agent can tell which process belongs to which service.
+        - `note_proof` gets a service's id whenever its URL or command check passes.
         """
+        self._note_proof = note_proof
         self._finds_programs = finds_programs
         self._commands = commands
         self._path_of = path_of
@@ -157,6 +160,8 @@ class HealthChecks:
         finding = None if task.cancelled() or task.exception() else task.result()
         if finding is not None and not finding.healthy:
             log.info("health.failed", service=basis.name, detail=finding.detail)
+        elif finding is not None and basis.check.kind in {"exec", "http"}:
+            self._note_proof(basis.service_id)
         self._watch.finish(basis, finding, self._clock.boottime_s())
 
     async def _check(self, basis: Basis) -> Finding | None:

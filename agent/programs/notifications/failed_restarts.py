@@ -13,12 +13,16 @@ from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from strongroom.agent.host.state_files import load_state, save_state
 from strongroom.agent.programs.restart import PROBATION_S, PROOF_S
 from strongroom.agent.session.assignments import describe_versions
-from strongroom.cluster.protocol.notices import RESTART_FAILED, UNPROVEN
+from strongroom.cluster.protocol.notices import NOT_RUN, RESTART_FAILED, UNPROVEN, join_notices
 from strongroom.cluster.protocol.wire import ServiceAssignment
+
+_STOPPED: Final = ""
+"""Stored in place of a hash once the failed versions were replaced, and no program has started."""
 
 
 @dataclass(slots=True)
@@ -34,6 +38,8 @@ class _Seen:
     crashed_s: float = -math.inf
     replaced_s: float = math.inf
     """When the service's secrets changed again after the crash. Infinite if they have not."""
+    has_proof: bool = False
+    """Whether a check has just passed, or a program has just exited with 0."""
 
 
 class FailedRestarts:
@@ -54,6 +60,15 @@ class FailedRestarts:
     def service_ids(self) -> set[str]:
         """The ids of the services whose restart failed. Some may have recovered since."""
         return set(self._failed)
+
+    def has_failed(self, service_id: str) -> bool:
+        """Return whether a service has yet to recover from a failed restart."""
+        return service_id in self._failed
+
+    def note_proof(self, service_id: str) -> None:
+        """Record that a service's URL or command check has passed, or its program exited with 0."""
+        if service_id in self._failed:
+            self._seen[service_id].has_proof = True
 
     def add(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
         """Record that `service` failed to restart with its current secret versions.
@@ -83,11 +98,9 @@ class FailedRestarts:
         them is still marked as failed. Returns a status message for the managers, or "" after
         recovery.
 
-        The service has recovered in either of these cases:
-
-        - Its programs have run without interruption for `PROOF_S` seconds.
-        - It got new secrets, and then did not crash for `PROBATION_S` seconds. That is enough time
-          for systemd to start the program again.
+        Only a program that works is a recovery: it has run without interruption for `PROOF_S`
+        seconds, or `note_proof` was called. New secrets are none. But systemd may be about to
+        start the program with them, so rollouts are asked to wait for `PROBATION_S` seconds.
         """
         service_id, now_s = service.service_id, self._now_s()
         seen = self._seen[service_id]
@@ -95,14 +108,18 @@ class FailedRestarts:
             seen.programs, seen.same_since_s = programs, now_s if programs else math.inf
         is_replaced = self._failed[service_id] != _identify_versions(service)
         seen.replaced_s = min(seen.replaced_s, now_s) if is_replaced else math.inf
-        has_run = now_s - seen.same_since_s >= PROOF_S and not fails
-        if has_run or now_s - seen.replaced_s >= PROBATION_S:
+        works, seen.has_proof = seen.has_proof or now_s - seen.same_since_s >= PROOF_S, False
+        if works and not fails:
             del self._failed[service_id], self._seen[service_id]
             save_state(self._file, self._failed)
             return ""
-        stays_down = math.isfinite(seen.crashed_s) and not programs
-        still_fails = stays_down or now_s - seen.crashed_s < PROBATION_S
-        return RESTART_FAILED if still_fails and not is_replaced else UNPROVEN
+        if not is_replaced and (fails or not programs or now_s - seen.crashed_s < PROBATION_S):
+            return RESTART_FAILED
+        if now_s - seen.replaced_s >= PROBATION_S and self._failed[service_id] != _STOPPED:
+            self._failed[service_id] = _STOPPED
+            save_state(self._file, self._failed)
+        is_stopped = self._failed[service_id] == _STOPPED and not programs
+        return NOT_RUN if is_stopped else join_notices(UNPROVEN, NOT_RUN)
 
 
 def _identify_versions(service: ServiceAssignment) -> str:

@@ -18,11 +18,17 @@ import msgspec
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.notifications.failed_restarts import FailedRestarts
 from strongroom.agent.programs.notifications.on_change import OnChange
-from strongroom.agent.programs.starts import FATAL, Start, load_stamps, load_starts
+from strongroom.agent.programs.starts import ENDED, FATAL, Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.lockouts import limit_programs
-from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, ServiceResult
+from strongroom.cluster.protocol.wire import (
+    LAST_GOOD,
+    NOTICES,
+    OnChangeResult,
+    ServiceAssignment,
+    ServiceResult,
+)
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
@@ -55,7 +61,9 @@ class Notices:
         containers: ContainerNotices,
         *,
         list_invalid_certificates: Callable[[], set[str]],
+        manager_supports: Callable[[str], bool],
     ) -> None:
+        self._manager_supports = manager_supports
         self._list_invalid_certificates = list_invalid_certificates
         self._invalid: set[str] = set()
         """The ids of the services whose certificate is not valid now. No rollout waits for them."""
@@ -94,12 +102,18 @@ class Notices:
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
         self._of_starts, self._fixed = {}, {}
+        current: dict[str, list[Start]] = {}
         for service_id, found in starts.items():
             service = self._table.get_mounted(service_id)
             if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
                     states = {start.state for start in found if start.stamps == stamps}
+                    current[service_id] = [
+                        start for start in found if start.stamps.items() <= stamps.items()
+                    ]
+                    if "succeeded" in states:
+                        self._failed.note_proof(service_id)
                     if "aborted" in states:
                         self._failed.add(service, self._table.mounted)
                     if states & FATAL:
@@ -112,33 +126,32 @@ class Notices:
                     )
         for service_id in {*self._of_starts, *self._of_containers, *self._failed.service_ids}:
             if (service := self._table.get_mounted(service_id)) is not None:
-                self._follow_failure(service, starts.get(service_id, []))
+                self._follow_failure(service, current.get(service_id, []))
 
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
         """Keep reporting that a service failed to restart, until the service recovers.
 
-        `starts` has the records that `exec` wrote when it started the service's programs.
+        `starts` has the records of the programs that `exec` started with the current files.
         """
         service_id = service.service_id
         parts = notices.parts_of(self._get_notice(service_id))
         if notices.RESTART_FAILED in parts:
             self._failed.add(service, self._table.mounted)
-        if service_id not in self._failed.service_ids:
+        if not self._failed.has_failed(service_id):
             return
         containers = self._containers.find_containers(lambda name: name == service.name)
-        running = (start.program for start in starts if start.state not in FATAL)
+        running = (start.program for start in starts if start.state not in ENDED)
         programs = frozenset((*running, *(i for _, i in containers)))
-        notice = notices.UNPROVEN
+        notice = notices.join_notices(notices.UNPROVEN, notices.NOT_RUN)
         if self._table.mount_of(service_id).is_complete:
             notice = self._failed.follow(service, programs, fails=notices.RESTART_FAILED in parts)
-        if notice and not {
-            notices.RESTARTING,
-            notices.RESTART_FAILED,
-            notices.UNPROVEN,
-        }.intersection(parts):
-            self._of_starts[service_id] = notices.join_notices(
-                notice, self._of_starts.get(service_id, "")
-            )
+        if not notice or notices.RESTART_FAILED in parts:
+            return
+        if notices.RESTARTING in parts or notices.UNPROVEN in parts:
+            notice = notices.NOT_RUN
+        self._of_starts[service_id] = notices.join_notices(
+            notice, self._of_starts.get(service_id, "")
+        )
 
     def look_if_due(self, now_s: float) -> bool:
         """Check the programs if the polling interval has passed.
@@ -177,12 +190,10 @@ class Notices:
             )
         return tuple(completed)
 
-    def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
-        """Return the notices that must be sent on `connection_id`, and mark them as sent.
-
-        Pass `failures_only=True` for a manager of an older release. It would show every notice as a
-        failure, even one that only reports a delay.
-        """
+    def results(self, connection_id: int) -> tuple[OnChangeResult, ...]:
+        """Return the notices that must be sent on `connection_id`, and mark them as sent."""
+        # An older manager would show every notice as a failure, even one that only reports a delay.
+        failures_only = not self._manager_supports(NOTICES)
         news = []
         known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}
         for service_id in sorted(known | self._invalid):
@@ -209,12 +220,12 @@ class Notices:
         return tuple(news)
 
     def _get_notice(self, service_id: str) -> str:
-        of_starts = self._of_starts.get(service_id, "")
-        of_containers = sorted(
-            self._of_containers.get(service_id, set()) - {*notices.parts_of(of_starts)}
-        )
+        of_starts = notices.parts_of(self._of_starts.get(service_id, ""))
+        if notices.NOT_RUN in of_starts and not self._manager_supports(LAST_GOOD):
+            of_starts.remove(notices.NOT_RUN)
+        of_containers = sorted(self._of_containers.get(service_id, set()) - {*of_starts})
         return notices.join_notices(
-            of_starts, *of_containers, self._on_change.get_notice(service_id)
+            *of_starts, *of_containers, self._on_change.get_notice(service_id)
         )
 
 
@@ -226,7 +237,7 @@ def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tup
 
 
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
-    restarted = [start for start in starts if start.state not in {"fixed", *FATAL}]
+    restarted = [start for start in starts if start.state not in {"plain", "fixed", *ENDED}]
     if any(start.stamps != stamps or start.state == "starting" for start in restarted):
         return notices.RESTARTING
     if any(start.state == "failed" for start in restarted):

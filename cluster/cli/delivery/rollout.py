@@ -126,7 +126,7 @@ def _inspect(args: Namespace) -> None:
         show_rollout(progress)
     else:
         # Scripts read this output, so a pipe gets only the fields of the released layout.
-        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
+        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "unrevoked", "waiting"}
         newer |= {"before_revoked", "repair", "before_unfit", "doubts", "proving", "way_forward"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
 

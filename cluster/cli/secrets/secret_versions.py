@@ -82,13 +82,16 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
         help="make an earlier version primary again on every node",
         description="Makes the previous primary version primary again, under its old number, and "
         "waits until the nodes have it. The current version is retired, and its value "
-        "is retained. No hook is called, so logins with a version that a hook has revoked fail.",
+        "is retained. After failed rotations, it returns to the last version that worked, and a "
+        "hook restores that password. Otherwise no hook is called, so logins with a version that a "
+        "hook has revoked fail.",
     )
     rollback.add_argument(
         "--to",
         type=arguments.positive,
         metavar="N",
-        help="roll back to this version (default: the previous primary version)",
+        help="roll back to this version (default: the previous primary version, or after failed "
+        "rotations the last that worked)",
     )
     rollback.set_defaults(run=_roll_back)
     arguments.add_waiting(rollback)

@@ -16,7 +16,7 @@ import structlog
 from strongroom.cluster.control.duties.reconcile_loop import RecordClocks
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.placement.damage import check_sessions_possible
-from strongroom.cluster.control.rules.rollouts import rollbacks
+from strongroom.cluster.control.rules.rollouts import proofs, rollbacks
 from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, step
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts, facts_of
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
@@ -41,6 +41,7 @@ _JUDGED: Final = frozenset(
         Kind.NODE_STATUS,
         Kind.TASK,
         Kind.TASK_STATUS,
+        Kind.TASK_HISTORY,
         Kind.ROLLOUT,
         Kind.SECRET,
     }
@@ -78,6 +79,8 @@ class RolloutDuty:
     """Maps each large rollout's id to the subset of its tasks that must be evaluated next."""
     _changed: Changed = field(default_factory=Changed)
     """The records that changed since the last pass; tracked only during a large rollout."""
+    _awaits_proofs: dict[str, bool] = field(default_factory=dict)
+    """For each ended rollout's id, whether tasks owe a proof. It saves scanning large rollouts."""
 
     def __post_init__(self) -> None:
         self._times = RecordClocks(self.clock)
@@ -117,7 +120,8 @@ class RolloutDuty:
         windows, self._windows = self._windows, {}
         changed, self._changed = self._changed, Changed()
         self._times.keep_only({stored.record.id for stored in open_rollouts})
-        if not open_rollouts:
+        ended = self._list_awaiting_proofs(view)
+        if not open_rollouts and not ended:
             return
         # A task that gets nothing because of damage must not fail its rollout.
         check_sessions_possible(view)
@@ -131,6 +135,9 @@ class RolloutDuty:
                 window = windows.get(stored.record.id)
                 rollout = self._step_window(stored.record, window, changed, facts)
                 after.append((stored, rollout or self._step_all(stored.record, facts)))
+        for stored in ended:
+            with view.suspensions.skip_if_damaged("rollouts"):
+                after.append((stored, proofs.with_proofs(stored.record, facts)))
         self.judging_s = self.clock.monotonic_s() - started_s
         try:
             await self._write(view, after, self.clock.now_s())
@@ -138,6 +145,14 @@ class RolloutDuty:
             # Whatever failed, the next round checks these again.
             self.look_again()
             raise
+
+    def _list_awaiting_proofs(self, view: View) -> list[Stored[RolloutRecord]]:
+        self._awaits_proofs = {
+            rollout.id: self._awaits_proofs.get(rollout.id, True) and proofs.is_awaiting(rollout)
+            for rollout in (stored.record for stored in view.rollouts.values())
+            if rollout.finished_at is not None
+        }
+        return [view.rollouts[key] for key, awaits in self._awaits_proofs.items() if awaits]
 
     def _step_window(
         self, rollout: RolloutRecord, window: RolloutWindow | None, changed: Changed, facts: Facts

@@ -71,10 +71,10 @@ class RotationMoves:
                 await self._generate(stored)
             case rotation_rules.Push():
                 await self._push(stored)
-            case rotation_rules.Revert():
-                await self._revert(stored)
-            case rotation_rules.Call(action):
-                await self._call(stored, action)
+            case rotation_rules.Revert(version):
+                await self._revert(stored, version)
+            case rotation_rules.Call(action, restores):
+                await self._call(stored, action, restores or stored.record.previous)
             case rotation_rules.WriteState():
                 await self.write_state(stored, move)
             case rotation_rules.Wait():
@@ -133,15 +133,15 @@ class RotationMoves:
         gone = value_removals(view, stored.record.secret_id, room.destroyed)
         await self._change_primary(stored, secret, after, secrets.RotationStep.CONFIRM, gone)
 
-    async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Undo a rotation by making the secret's previous version primary again.
+    async def _revert(self, stored: Stored[secrets.RotationRecord], version: VersionNumber) -> None:
+        """Undo a rotation by making an earlier `version` primary again.
 
         The abandoned version retires without an overlap period.
         """
         secret = self._secret(stored.record)
         after = made_primary(
             secret.record,
-            stored.record.previous,
+            version,
             self.holder.clock.now_s(),
             overlap_s=0.0,
             taken_back=True,
@@ -173,13 +173,15 @@ class RotationMoves:
         detail = f"version {after.primary.number} is primary"
         await self.commit([*change.steps, *more, Replace(stored, rotation)], rotation, detail)
 
-    async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
+    async def _call(
+        self, stored: Stored[secrets.RotationRecord], action: HookAction, previous: VersionNumber
+    ) -> None:
         """Call the secret's hook with `action`. Record the attempt first, and then the result."""
         begun = rotation_rules.with_attempt(stored.record, self.holder.clock.now_s())
         detail = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, detail)
         new = begun.version or VersionNumber(0)
-        request = CallRequest(begun.hook, begun.id, action, new, begun.previous)
+        request = CallRequest(begun.hook, begun.id, action, new, previous)
         outcome: CallOutcome | errors.HookFailed
         try:
             outcome = await self.caller.call(self._secret(begun).record, request)

@@ -62,6 +62,12 @@ _FIND_MANAGER: Final = (
     "--manager HOST` on the node"
 )
 _COMPARE_CLOCKS: Final = "compare the clocks of the node and the managers, and read the agent's log"
+_WEAK_POINTS: Final = {
+    # The service's peers may have the right time, and accept the certificate.
+    Code.CERTIFICATE_INVALID: _COMPARE_CLOCKS,
+    Code.PROGRAM_NOT_RUN: "start the program; until it works, the last good values stay",
+}
+"""The problems of tasks that are only weak points, each with its next step."""
 _CHECK_AGENT: Final[list[Fix]] = [
     {
         "when": "If the agent is not running, start it on the node",
@@ -86,6 +92,10 @@ _TASK_PROBLEMS: Final = {
         "tasks whose tmpfs is too small for the next versions",
     ),
     Code.CERTIFICATE_INVALID: ("has an invalid certificate", "tasks with an invalid certificate"),
+    Code.PROGRAM_NOT_RUN: (
+        "has not run with its current values",
+        "tasks whose program has not run since it failed",
+    ),
 }
 """For each problem of tasks: what is said of a named service, and how the rest are counted."""
 
@@ -96,8 +106,7 @@ def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
     for code in _TASK_PROBLEMS:
         problems = [(task, text) for task, verdict in troubled if (text := verdict.describe(code))]
         for finding in _list_task_findings(view, principal, code, problems):
-            # The service's peers may have the right time, and accept the certificate.
-            yield {**finding, "level": "weak"} if code is Code.CERTIFICATE_INVALID else finding
+            yield {**finding, "level": "weak"} if code in _WEAK_POINTS else finding
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
@@ -272,6 +281,14 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
             see=f"rollout inspect {rollout.id}",
         )
         yield _with_fixes(finding, principal, changed.labels, _list_rollout_fixes(view, rollout))
+        if unrevoked := outcomes.describe_unrevoked(view, rollout):
+            problem, step = unrevoked
+            yield findings.unhealthy(
+                Code.REVOCATION_OWED,
+                f"the urgent rotation of secret {changed.name} is paused: {problem}",
+                findings.about("secret", changed.name),
+                step=step,
+            )
     counts = len(paused), len(visible), len(named)
     yield from _count_rest(
         Code.ROLLOUT_PAUSED, "rollouts that wait for a decision", counts, "rollout"
@@ -285,7 +302,7 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
     comes first, because a resumed rollout would just pause again.
     """
     if rollout.policy is None:  # it continues by itself once its programs run
-        version = rollouts.find_rollback_version(view, rollout)
+        version = outcomes.find_rollback_version(view, rollout)
         back = ("secret", "rollback", rollout.name, "--to", str(version))
         return [findings.fix("If the value is wrong, go back", *back)] if version else []
     resume = findings.fix("When the cause is fixed, resume it", "rollout", "resume", rollout.id)
@@ -399,7 +416,7 @@ def _list_task_findings(
             f"service {name} {named_as} on {where}: {problem}",
             findings.about("service", name),
             *(findings.about("node", node) for node in nodes[:MAX_NODES] if sees_all(principal)),
-            step=_COMPARE_CLOCKS if code is Code.CERTIFICATE_INVALID else "",
+            step=_WEAK_POINTS.get(code, ""),
             see=f"service ps {name}",
         )
         yield _with_undo(view, finding, principal, services[name])
@@ -414,7 +431,7 @@ def _with_undo(
 
     The change can be an update of `service`, or a rotation of one of its secrets.
     """
-    if finding["code"] == Code.CERTIFICATE_INVALID:
+    if finding["code"] in _WEAK_POINTS:
         return finding
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects

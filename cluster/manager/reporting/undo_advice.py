@@ -12,7 +12,7 @@ returns the command that undoes that rollout. When in doubt, no command is sugge
 from operator import attrgetter
 
 from strongroom.cluster.control.rules.findings import fix
-from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks, rollouts
+from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks
 from strongroom.cluster.control.rules.secrets.versions import follows_primary
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
@@ -56,12 +56,7 @@ def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
 
 
 def _undo_rotation(view: View, rollout: RolloutRecord) -> Fix | None:
-    secret = view.secrets.get_intact(rollout.secret_id or "")
-    if secret is None or secret.record.primary.number != rollout.version:
-        return None
-    version = rollouts.find_rollback_version(view, rollout)
-    # A higher number: the change was itself a rollback, from a value that did not work.
-    if version is None or version > secret.record.primary.number:
+    if (version := outcomes.find_rollback_version(view, rollout)) is None:
         return None
     when = f"If the new value of secret {rollout.name} is wrong, go back to version {version}"
     if _is_open_with_policy(rollout):

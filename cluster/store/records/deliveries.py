@@ -301,6 +301,9 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     """The number of the old version, or old spec, that the task keeps until its turn.
 
     If None, the default in the `RolloutRecord` applies (`before_version`, `before_spec_number`).
+
+    In a secret's rollout, it is also set while the task has yet to be seen working with the new
+    version. See `control.rules.rollouts.proofs`.
     """
     healthy_since: float | None = None
     """When the task became healthy after it got the change; None if it is not healthy.

@@ -140,7 +140,7 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     cannot give this order, because a rollback makes an old version primary again.
     """
     taken_back: bool = False
-    """Whether this version was undone by a rollback.
+    """Whether this version failed, and was replaced or undone.
 
     A later rollback does not return to such a version, unless the operator names it.
     """

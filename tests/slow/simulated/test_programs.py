@@ -84,7 +84,7 @@ def test_rotation_that_crashes_an_application_fails_with_working_rollback_advice
     for _ in range(attempts):
         done = stage.run(ROTATE)
         assert done.code == 6
-        assert "revoked" not in done.stdout
+        assert "version 1 is revoked" not in done.stdout
         assert "queued" not in done.stderr
     time.sleep(70)
     (way_back,) = re.findall("`strongroom (secret rollback .*)`", done.stderr)

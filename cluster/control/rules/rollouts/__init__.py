@@ -5,6 +5,7 @@ group of tasks, waits for their reports, and then continues, pauses or rolls bac
 
     rollouts    creates a rollout, and finds the tasks that it affects; begin here
     progress    the state machine: the next step, from the tasks' reports
+    proofs      records which tasks have yet to be seen working with a new version
     rollbacks   the writes that restore the previous version or spec
     windows     advances a large rollout without re-evaluating all of its tasks
     waits       says what an unfinished rollout waits for

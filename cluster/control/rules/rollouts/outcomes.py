@@ -10,14 +10,20 @@ Source: docs/design/internals.md#watching-a-restart.
 
 from collections.abc import Iterator
 
+from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rollouts import rollbacks
-from strongroom.cluster.control.rules.rollouts.rollouts import was_urgently_replaced
-from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.control.rules.secrets.version_uptake import is_routine
 from strongroom.cluster.control.rules.services.verdicts import judge_task
+from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
-from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.deliveries import (
+    RolloutRecord,
+    RolloutState,
+    RolloutTarget,
+    TargetState,
+)
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.records.services import SecretReference, ServiceSpec, task_id
 from strongroom.cluster.store.view import View
@@ -77,14 +83,25 @@ def _identify_files(spec: ServiceSpec) -> object:
     return files, spec.certificate
 
 
+def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber | None:
+    """Return the version to go back to from a secret's `rollout`, unless that is past or unsafe."""
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    if secret is None or secret.record.primary.number != rollout.version:
+        return None
+    return last_good.suggest_rollback(view, secret.record)
+
+
 def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
     """Return whether undoing a change would bring back a value that was dropped for good reason.
 
-    For a rotation, that is a version that was replaced urgently. For an update, it is an exposed,
-    revoked or retired version that the service no longer has.
+    For a rotation, that is a version that may have leaked or was rolled back. For an update, it is
+    an exposed, revoked or retired version that the service no longer has.
     """
     if secret := view.secrets.get_intact(rollout.secret_id or ""):
-        return was_urgently_replaced(secret.record, rollout)
+        old = versions.find(secret.record, rollout.before_version or 0)
+        if old is None or old is secret.record.primary:
+            return False
+        return old.number > (rollout.version or 0) or versions.may_have_leaked(secret.record, old)
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None or (before := stored.record.previous_spec) is None:
         return False
@@ -105,6 +122,22 @@ def _is_unfit(view: View, file: SecretReference) -> bool:
     if version is None or version.exposed_at is not None or version.revoked is not None:
         return True
     return version.state is VersionState.RETIRED or versions.had_no_overlap(stored.record, version)
+
+
+def describe_unrevoked(view: View, rollout: RolloutRecord) -> tuple[str, str] | None:
+    """Return the problem and its remedy if the pause of an urgent rotation leaves a leak open."""
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    if secret is None or rollout.policy is None or rollout.state is not RolloutState.PAUSED:
+        return None
+    old = versions.find(secret.record, rollout.before_version or 0)
+    if old is None or old.revoked or not versions.may_have_leaked(secret.record, old):
+        return None
+    if not hook_of(secret.record):
+        return "a leaked value still works", "revoke it in the system that checks it"
+    return (
+        f"version {old.number} is not revoked, so assume that the leaked password still works",
+        f"to revoke it even if tasks fail, run `{versions.revoke_command(secret.record)}`",
+    )
 
 
 def propose_new_value(view: View, rollout: RolloutRecord) -> str:

@@ -47,7 +47,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
-from strongroom.cluster.control.rules.rollouts import rollouts
+from strongroom.cluster.control.rules.rollouts import proofs, rollouts
 from strongroom.cluster.control.rules.rotations.rotation import awaits_proof
 from strongroom.cluster.control.rules.secrets import version_uptake
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
@@ -55,7 +55,13 @@ from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.protocol.errors import InvariantViolation
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN, parts_of
+from strongroom.cluster.protocol.notices import (
+    NOT_RUN,
+    RESTART_FAILED,
+    RESTARTING,
+    UNPROVEN,
+    parts_of,
+)
 from strongroom.cluster.protocol.task_states import Doubt
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
 from strongroom.cluster.store.records import deliveries
@@ -102,9 +108,26 @@ def with_current_state(
     `followers` holds the ids of services whose health is ignored. Their tasks only need to receive
     the files.
     """
+    judged = _judge_target(rollout, target, facts, now_s, followers)
+    if target.service_id in followers:
+        return judged
+    was_done = target.state is deliveries.TargetState.DONE
+    return proofs.with_mark(rollout, judged, facts, was_done=was_done)
+
+
+def _judge_target(
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    facts: rollouts.Facts,
+    now_s: float,
+    followers: Collection[ServiceId],
+) -> deliveries.RolloutTarget:
     task = facts.running.get(task_id(target.service_id, target.node_id))
     if task is None or not rollouts.affects(rollout, task, facts):
-        return _with_state(target, deliveries.TargetState.GONE, now_s)
+        # A crash is not repaired by the move of its task away from a node that is down.
+        has_crashed = rollout.policy is None and version_uptake.has_failed_program(target)
+        stays = has_crashed and task is None and facts.may_return(target)
+        return target if stays else _with_state(target, deliveries.TargetState.GONE, now_s)
     if target.released_at is None:
         ready = target.node_id in facts.ready
         return _with_state(
@@ -122,7 +145,24 @@ def with_current_state(
         return _judge_programs(rollout, target, task, facts, now_s)
     if target.service_id in followers:
         return _judge_follower(rollout, target, task, facts, now_s)
+    if _stays_failed(rollout, target, task, facts):
+        return target
     return _judge_with_policy(rollout, target, task, facts, now_s)
+
+
+def _stays_failed(
+    rollout: deliveries.RolloutRecord,
+    target: deliveries.RolloutTarget,
+    task: TaskRecord,
+    facts: rollouts.Facts,
+) -> bool:
+    """Return whether a task has failed with a new version, and has only fallen silent since."""
+    if rollout.secret_id is None or not version_uptake.has_failed(target):
+        return False
+    status = facts.status.get(task.id)
+    if status is None or not _has_change(rollout, task, status, facts):
+        return True
+    return NOT_RUN in parts_of(status.on_change_error) or _judge_health(task, status, facts) is None
 
 
 def with_rollback_state(
@@ -231,8 +271,9 @@ def _judge_programs(
     )
     if uptake is version_uptake.Uptake.FAILED or is_trying_again:
         return _with_state(target, deliveries.TargetState.FAILED, now_s, RESTART_FAILED)
+    is_over = is_late or uptake is version_uptake.Uptake.NOT_RUN
     return _with_state(
-        target, deliveries.TargetState.DONE if is_late else deliveries.TargetState.RELEASED, now_s
+        target, deliveries.TargetState.DONE if is_over else deliveries.TargetState.RELEASED, now_s
     )
 
 

@@ -6,7 +6,7 @@ spec current again. The module `progress` then tracks its delivery to the tasks.
 
 The failed version is retired, so it is never delivered again automatically. Its value is not
 destroyed, so an operator can still make it primary. An automatic rollback never returns to an
-exposed version; only an operator can do that.
+exposed or revoked version; only an operator can do that.
 """
 
 import msgspec
@@ -14,6 +14,8 @@ import msgspec
 from strongroom.cluster.control.rules.rollouts import progress, rollouts
 from strongroom.cluster.control.rules.rotations.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
+from strongroom.cluster.control.rules.rotations.schedules import with_overdue_postponed
+from strongroom.cluster.control.rules.secrets import last_good
 from strongroom.cluster.control.rules.secrets.ownership import is_exposed
 from strongroom.cluster.control.rules.secrets.versions import made_primary, rollback_target
 from strongroom.cluster.control.rules.services.specs import check_usable
@@ -46,6 +48,8 @@ def begin(
         raise Conflict(progress.NOTHING_BEFORE)
     if not request_id and _restores_exposed(view, rollout):
         raise Conflict("that would return to a version that an evicted node had")
+    if not request_id and rollouts.is_before_revoked(view, rollout):
+        raise Conflict("that would return to a version that was revoked")
     after = progress.begin_rollback(rollout, reason, now_s)
     if rollout.what is deliveries.RolloutKind.ROTATE:
         return [Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]
@@ -105,6 +109,8 @@ def _restore_version(
         taken_back=True,
         request_id=request_id,
     )
+    if last_good.find_protected(view, secret.record):
+        back = with_overdue_postponed(view, back)
     back = with_primary_replaced(view, secret.record, back, rollout.id)
     # Here and not by `duties.sweep`: the failed version must not be issued any more.
     retired = retire_unneeded(view, back, now_s)

@@ -11,7 +11,7 @@ Begin with `new_primary` and `create_for_update`. `progress` then decides each s
 
 The hard case is a new change during an unfinished rollout. Say version 1 works, version 2 has
 failed on the canary, and an operator now stores version 3. In the code, `left` is the version
-being replaced (2), and `good` is the last version that was rolled out successfully (1).
+being replaced (2), and `good` is the last version that worked (1; see `secrets.last_good`).
 
 Until their turn for version 3, the canary keeps version 2 and the other tasks keep version 1. A
 rollback takes all of them to version 1, never to the failed version 2.
@@ -29,10 +29,11 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.recovery.restored import is_awaited, is_inherited
 from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rotations.rotation import affected_tasks
-from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.rotations.schedules import with_overdue_postponed
+from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership, owner_decides
 from strongroom.cluster.control.rules.secrets.version_uptake import (
-    find_paused_by_program,
+    has_failed,
     is_routine,
 )
 from strongroom.cluster.control.rules.services.specs import checked_update
@@ -42,7 +43,7 @@ from strongroom.cluster.store.indexes import RolloutHolds, is_holding
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
-from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord
+from strongroom.cluster.store.records.secrets import SecretRecord, VersionedRecord, VersionState
 from strongroom.cluster.store.records.services import (
     FailureAction,
     SecretReference,
@@ -52,6 +53,7 @@ from strongroom.cluster.store.records.services import (
     TaskState,
     TaskStatusRecord,
     UpdatePolicy,
+    task_id,
 )
 from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
@@ -132,6 +134,8 @@ class Facts:
     The target's timeout starts again at that time. The function returns 0 if no restore or recovery
     interrupted the target's update.
     """
+    may_return: Callable[[deliveries.RolloutTarget], bool] = lambda _target: False
+    """A function that says whether a target's task has ended only because its node is away."""
     ownership: Ownership | None = None
     """An object that tells whether a service belongs to the owner of a secret.
 
@@ -189,6 +193,7 @@ def facts_of(view: View, fully_placed: Container[str] = frozenset()) -> Facts:
         near=partial(_list_candidate_tasks, view),
         is_awaited=partial(is_awaited, view),
         returned_at=partial(_find_return_time, view),
+        may_return=partial(_may_return, view),
         ownership=Ownership(view),
     )
 
@@ -198,6 +203,14 @@ def _find_return_time(view: View, target: deliveries.RolloutTarget) -> float:
         return 0.0
     status = _if_ready(view.node_statuses.get(target.node_id))
     return 0.0 if status is None else status.since
+
+
+def _may_return(view: View, target: deliveries.RolloutTarget) -> bool:
+    node = view.nodes.get_intact(target.node_id)
+    history = view.task_histories.get_intact(target.service_id)
+    if node is None or node.record.revoked_at is not None or history is None:
+        return False
+    return any(task.node_id == target.node_id for task in history.record.open_former_tasks())
 
 
 def _record_of(stored: Stored[R] | None) -> R | None:
@@ -411,21 +424,33 @@ def new_primary(
     """
     if reason := describe_damaged_value(view, stored.record, after.primary.number):
         raise IntegrityError(reason)
-    left = stored.record.primary.number
-    if _find_good_version(view, SecretId(after.id), left) != left and not hook_of(after):
-        # The version that is left never finished its rollout, so a plain `secret rollback` skips
-        # it. With a hook it is not skipped, because it is what the third party knows.
-        after = versions.passed_over(after, left)
+    good = last_good.find_last_good(view, stored.record)
+    if _is_passed_over(view, stored.record, after, good):
+        after = versions.passed_over(after, stored.record.primary.number)
+    if change.at_once and good.is_protected:
+        after = with_overdue_postponed(view, after)
     after = with_primary_replaced(view, stored.record, after, rollout_id)
     rollout = create_for_rotation(view, stored.record, after, rollout_id, by, change)
+    held = versions.find(after, rollout.before_version or 0)
+    if rollout.policy is not None and held is not None and held.state is VersionState.RETIRED:
+        # A task that is placed before its turn gets this version, which must be active for that.
+        active = msgspec.structs.replace(held, state=VersionState.ACTIVE)
+        after = versions.with_version(after, active)
     steps: tuple[Step, ...] = (Replace(stored, after), Create(rollout), *supersede(view, rollout))
     return NewPrimary(rollout, steps)
 
 
-_PROVEN: Final = frozenset(
-    {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
-)
-"""The task states that do not count against a rollout's success (see `_is_proven`)."""
+def _is_passed_over(
+    view: View, before: SecretRecord, after: SecretRecord, good: last_good.LastGood
+) -> bool:
+    """Return whether plain rollbacks must skip the replaced primary, because it never worked."""
+    was_tried = good.failed is not None and any(map(has_failed, good.failed.targets))
+    # Not if a rollback replaces it, because a second rollback undoes the first.
+    if was_tried and good.is_protected and is_routine(after, after.updated_at):
+        return True
+    # With a hook, a version that is merely on trial is what the third party knows.
+    is_staged = _find_holding_rollout(view, SecretId(after.id)) is not None
+    return is_staged and good.number != before.primary.number and not hook_of(after)
 
 
 def create_for_rotation(
@@ -444,25 +469,35 @@ def create_for_rotation(
     secret_id = SecretId(after.id)
     version, left = after.primary.number, before.primary.number
     tasks = affected_tasks(view, secret_id)
-    good = _find_good_version(view, secret_id, left)
+    good, failed, is_protected = last_good.find_last_good(view, before)
     # While the owner decides (`ownership`), the policies of other teams' services do not count.
     followers: frozenset[ServiceId] = frozenset()
     if owner_decides(after, good):
         followers = Ownership(view).foreign(after, (task.service_id for task, _ in tasks))
     policy = policy_for((spec for task, spec in tasks if task.service_id not in followers), change)
-    if policy is None and not change.at_once:
-        # If a restarted program fails with the version that is left, the one before is the good
-        # one.
-        failed = find_paused_by_program(view, secret_id)
-        good = (failed.before_version if failed is not None else None) or good
+    # A version that has leaked or is gone must not become one that tasks get or roll back to.
+    if failed and not (is_protected or is_holding(failed)) and (policy or change.at_once):
+        good = left
     now_s = after.updated_at
+    released_at = None if policy is not None else now_s
     targets = [
         _create_target(
-            task,
-            None if policy is not None else now_s,
-            _unless_good(view.holds.version(task, secret_id) or left, good),
+            task, released_at, _unless_good(view.holds.version(task, secret_id) or left, good)
         )
         for task, _ in tasks
+    ]
+    # A failed task whose node is away still owes its proof, although it gets no new version.
+    targets += [
+        deliveries.RolloutTarget(
+            target.service_id,
+            target.node_id,
+            deliveries.TargetState.GONE,
+            released_at=released_at,
+            before=good,
+        )
+        for target in (failed.targets if failed else ())
+        if target.before is not None and _may_return(view, target)
+        if view.tasks.get(task_id(target.service_id, target.node_id)) is None
     ]
     return deliveries.RolloutRecord(
         id=rollout_id,
@@ -482,32 +517,6 @@ def create_for_rotation(
             change.patience_s if policy is None and view.can_store("rollout.patience_s") else None
         ),
     )
-
-
-def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> VersionNumber | None:
-    """Return the version that was primary before `rollout`, if it is safe to go back to.
-
-    Otherwise returns None, for example if that version is destroyed, exposed or revoked.
-    """
-    secret = view.secrets.get(rollout.secret_id or "")
-    before = versions.find(secret.record, rollout.before_version or 0) if secret else None
-    if secret is None or before is None or before.destroyed or before.exposed_at is not None:
-        return None
-    if was_urgently_replaced(secret.record, rollout):
-        return None
-    # Earlier formats record no revocation, and a failed program does not delay one.
-    stores_revoked = view.can_store("secret.versions.revoked")
-    is_unknown = not stores_revoked and versions.may_have_revoked(secret.record)
-    # A revoked primary has one repair, which every message names: `versions.repair_command`.
-    return None if before.revoked or is_unknown or secret.record.primary.revoked else before.number
-
-
-def was_urgently_replaced(secret: SecretRecord, rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether the version before `rollout` got no overlap, as after a leak."""
-    before = versions.find(secret, rollout.before_version or 0)
-    if before is None or before is secret.primary:
-        return False
-    return not is_routine(secret, rollout.started_at) or versions.had_no_overlap(secret, before)
 
 
 def is_before_revoked(view: View, rollout: deliveries.RolloutRecord) -> bool:
@@ -622,24 +631,6 @@ def _find_holding_rollout(
     return None
 
 
-def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether a rollout has succeeded on at least one task, and on all reachable tasks."""
-    states = {target.state for target in rollout.targets}
-    return deliveries.TargetState.DONE in states and states <= _PROVEN
-
-
-def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
-    """Return the secret's last version known to work, which a rollback should restore.
-
-    Normally that is `left`, the primary version that is being replaced. But the rollout of `left`
-    might not have succeeded yet. The result is then the version that its rollback would restore.
-    """
-    unfinished = _find_holding_rollout(view, secret_id)
-    if unfinished is None or _is_proven(unfinished):
-        return left
-    return unfinished.before_version or left
-
-
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
     """Return whether the service got its current settings by the rollback of a rollout.
 
@@ -661,7 +652,7 @@ def _find_good_spec(
     or None if that rollout has ended. If `unfinished` has not succeeded yet, the result is the spec
     that its rollback would restore.
     """
-    if unfinished is None or _is_proven(unfinished):
+    if unfinished is None or last_good.has_succeeded(unfinished):
         return left
     number = unfinished.before_spec_number
     return next((earlier for earlier in unfinished.held_specs if earlier.number == number), left)

@@ -32,6 +32,7 @@ from strongroom.cluster.control.rules.rotations.rotation import (
     SUPERSEDED,
     WriteState,
     after_abort,
+    waits_for_program,
 )
 from strongroom.cluster.control.rules.secrets.version_uptake import find_paused_by_program
 from strongroom.cluster.control.rules.secrets.versions import with_overlaps_ended
@@ -169,6 +170,10 @@ def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) ->
 
 def _is_stalled_by_program(view: View, running: secrets.RotationRecord) -> bool:
     """Return whether a rotation is stuck because a program fails with the new secret version."""
+    secret = view.secrets[running.secret_id].record
+    is_retiring = running.step is secrets.RotationStep.RETIRE
+    if is_retiring and waits_for_program(view, secret, running.previous):
+        return True
     rollout = find_paused_by_program(view, running.secret_id)
     if rollout is None:
         return False

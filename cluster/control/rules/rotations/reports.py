@@ -128,8 +128,10 @@ def describe_revocation(
             reason = "it waits for the rotation or rollout that is under way"
         case revocations.RevocationState.NEEDS_PROGRAM:
             reason = (
-                f"a restarted program fails with version {secret.primary.number}; hook {owed.hook} "
-                "is called once the program runs, or the next rotation has ended"
+                f"a restarted program or its check has failed, and version {owed.version} is the "
+                f"last that worked; hook {owed.hook} is called once the program works with version "
+                f"{secret.primary.number}, or its task is removed; to revoke it without that, run "
+                f"`{versions.revoke_command(secret)}`"
             )
         case revocations.RevocationState.NEEDS_ROTATION:
             reason = (

@@ -15,6 +15,7 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
 from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
+from strongroom.cluster.control.rules.secrets import last_good
 from strongroom.cluster.control.rules.secrets.versions import (
     RetireResult,
     active_count,
@@ -64,7 +65,8 @@ def retire_unneeded(
     """Retire the secret's old versions whose overlap has ended.
 
     Versions are spared while a service, a rollout or a hook needs them. `keep` is the number of
-    retired versions whose values stay in the store. It defaults to the secret's own setting.
+    retired versions whose values stay in the store. It defaults to the secret's own setting. The
+    last good version stays as well, unless an operator has given `keep`, or has set it to 0.
     """
     owed = revocations.list_owed(view, secret)
     retained = {
@@ -73,7 +75,12 @@ def retire_unneeded(
         for number in (revocation.version, revocation.successor)
         if number
     }
-    return retire_due(secret, now_s, needed_versions(view, secret), keep, retained)
+    needed = needed_versions(view, secret)
+    after = retire_due(secret, now_s, needed, keep, retained)
+    is_routine = keep is None and secret.keep > 0
+    if after.destroyed and is_routine and (good := last_good.find_protected(view, secret)):
+        return retire_due(secret, now_s, needed, keep, {*retained, good})
+    return after
 
 
 def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:

@@ -5,6 +5,7 @@ The revocation of a replaced version becomes due when all of these are true:
 - The hook has confirmed that a newer version, the *successor*, works.
 - The overlap has ended.
 - No service pins the version.
+- It is not the last good version of a program that has failed (`last_good`).
 
 A revocation is also due if a failed rotation could not revoke its own new version. A revocation is
 cancelled if its version becomes primary again.
@@ -27,10 +28,11 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
-from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import secrets
+from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
 from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
@@ -50,9 +52,9 @@ class RevocationState(StrEnum):
     WAITING = "waiting"
     """The revocation waits for a rotation or rollout that is under way."""
     NEEDS_PROGRAM = "needs_program"
-    """The revocation waits because a restarted program fails with the new version.
+    """The revocation waits because a program has failed, and this version is the last that worked.
 
-    The operator may need the old version for a rollback.
+    The operator may need it for a rollback.
     """
     NEEDS_ROTATION = "needs_rotation"
     """The revocation waits for a rotation in which the hook confirms a newer version.
@@ -88,15 +90,23 @@ def state_of(
     version = versions.find(secret, owed.version)
     if owed.version in rotation_rules.pinned_against_revocation(view, secret):
         return RevocationState.PINNED
+    is_in_overlap = version is not None and versions.in_overlap(version, now_s)
+    if not (owed.is_by_hand or is_in_overlap) and rotation_rules.waits_for_program(
+        view, secret, owed.version
+    ):
+        return RevocationState.NEEDS_PROGRAM
     if owed.successor is None or not (is_own or _has_usable_successor(secret, owed)):
         return _state_without_successor(secret, owed, running)
-    if version is not None and versions.in_overlap(version, now_s):
+    if is_in_overlap:
         return RevocationState.OVERLAP
-    if not owed.is_rollback and rotation_rules.waits_for_program(view, secret, owed.version):
-        return RevocationState.NEEDS_PROGRAM
     is_in_use = (
         owed.is_rollback and version is not None and rotation_rules.is_rolling_out(view, secret_id)
     )
+    # Only a failed version is succeeded by an older one. It need not wait for a paused rotation.
+    if not owed.is_rollback and owed.successor < owed.version:
+        is_in_use = _may_be_mounted(view, secret_id, owed.version)
+        if running is not None and _is_paused(view, running):
+            running = None
     waits_for_rotation = running is not None and (
         rotation_rules.waits_for_first_task(view, secret, running)
         if is_own
@@ -211,8 +221,42 @@ def with_primary_replaced(
     after = without_revocation(after, number)
     for former in issuers - {hook, ""}:
         after = _with_listed(after, number, former, operation)
+    if not hook:
+        return after
     # A rotation that caused this takes the revocation on when it is confirmed, or when it ends.
-    return _with_listed(after, before.primary.number, hook, operation) if hook else after
+    left = secrets.OwedRevocation(before.primary.number, hook, operation, is_by_hand=True)
+    if rotation_rules.is_restored_by_hook(view, before, number):
+        return _with_failures_undone(view, with_revocation(after, left), left.version)
+    if running is not None and running.record.step is secrets.RotationStep.PUSH:
+        # The rotation may never be confirmed, and failed passwords must not pile up meanwhile.
+        if good := last_good.find_protected(view, before):
+            left = msgspec.structs.replace(left, successor=good, is_by_hand=False)
+    elif any(owed.is_rollback and owed.version == number for owed in before.revocations):
+        # The hook had yet to restore the version that is left, so a later rollback must call it.
+        left = msgspec.structs.replace(left, is_by_hand=False)
+    return with_revocation(after, left)
+
+
+def _with_failures_undone(
+    view: View, secret: secrets.SecretRecord, left: VersionNumber
+) -> secrets.SecretRecord:
+    """Make the revocations of the failed versions due, now that the last good one is primary.
+
+    An account may have only one password, so the hook must also restore the good version. It does
+    so in the action `rollback`, which is used for every version that it has not replaced itself.
+    """
+    good, last = secret.primary.number, rotation_rules.get_latest(view, SecretId(secret.id))
+    for owed in secret.revocations:
+        if owed.hook == hook_of(secret) and (owed.version > good or owed.version == left):
+            undone = msgspec.structs.replace(
+                owed,
+                operation=last.id if last and last.version == owed.version else owed.operation,
+                successor=good,
+                is_rollback=owed.is_rollback or owed.is_by_hand,
+                is_by_hand=False,
+            )
+            secret = with_revocation(secret, undone)
+    return secret
 
 
 def with_successor_confirmed(
@@ -372,11 +416,15 @@ def _revocation_of(
     if rotation.step is secrets.RotationStep.RETIRE:
         owed = msgspec.structs.replace(attempted, successor=rotation.version, error=rotation.error)
     elif rotation.step is secrets.RotationStep.ROLLBACK:
+        primary = secret.primary.number
+        restored = primary if primary < rotation.version else rotation.previous
         owed = msgspec.structs.replace(
-            attempted, version=rotation.version, successor=rotation.previous, is_rollback=True
+            attempted, version=rotation.version, successor=restored, is_rollback=True
         )
     elif rotation.step not in {secrets.RotationStep.CONFIRM, secrets.RotationStep.REVERT}:
         return None
+    elif (previous := versions.find(secret, rotation.previous)) and previous.taken_back:
+        return None  # a failed version does not wait for this rotation: `with_primary_replaced`
     return None if owed.version == secret.primary.number else owed
 
 
@@ -385,14 +433,14 @@ def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevoca
 
     The remaining password is the version in `owed.successor`. It counts as working in two cases:
 
-    - It is the primary version.
+    - It is the primary version, and was not revoked.
     - It has been replaced too, but nobody has tried to revoke it yet.
 
     If `owed` undoes a failed rotation, only the first case counts. The hook may then remove every
     password except the successor.
     """
     if owed.successor == secret.primary.number:
-        return True
+        return secret.primary.revoked is None
     return not owed.is_rollback and any(
         (other.version, other.hook) == (owed.successor, owed.hook) and not other.attempts
         for other in secret.revocations
@@ -420,3 +468,23 @@ def _is_changing_credential(rotation: secrets.RotationRecord) -> bool:
     if rotation.step is secrets.RotationStep.PREPARE:
         return rotation.attempts > 0
     return rotation.step not in {secrets.RotationStep.GENERATE, secrets.RotationStep.RETIRE}
+
+
+def _may_be_mounted(view: View, secret_id: SecretId, number: VersionNumber) -> bool:
+    """Return whether a rollout still runs, or has paused before all tasks have left a version."""
+    return any(
+        rollout.state is not RolloutState.PAUSED
+        or target.state is TargetState.RELEASED
+        or (target.state is TargetState.PENDING and target.before == number)
+        for rollout in (stored.record for stored in view.open_rollouts())
+        if rollout.secret_id == secret_id
+        for target in rollout.targets
+    )
+
+
+def _is_paused(view: View, rotation: secrets.RotationRecord) -> bool:
+    """Return whether an update policy has stopped `rotation` until an operator decides."""
+    rollout = view.rollouts.get(rotation.rollout or "")
+    if rollout is None or rollout.record.policy is None:
+        return False
+    return rollout.record.state is RolloutState.PAUSED

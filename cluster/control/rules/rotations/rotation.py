@@ -12,7 +12,7 @@ changes the third party in steps, between which the old and the new password bot
 
 A rotation that fails undoes what it has done:
 
-    revert     the old version becomes primary again, unless it is exposed
+    revert     the last good version becomes primary again, unless it is exposed or revoked
     rollback   the hook revokes the new value
 
     generate --> prepare --> push --> confirm --> retire --> done
@@ -38,7 +38,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.recovery.restored import explain_rotation_wait, is_awaited
-from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.generators import Recipe
 from strongroom.cluster.control.rules.secrets.ownership import (
     STOPPED_BY_OTHERS,
@@ -47,7 +47,7 @@ from strongroom.cluster.control.rules.secrets.ownership import (
     is_exposed,
 )
 from strongroom.cluster.control.rules.secrets.version_uptake import (
-    find_paused_by_program,
+    has_failed,
     has_failed_program,
     is_routine,
 )
@@ -55,12 +55,18 @@ from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
+from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId, VersionNumber
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 from strongroom.cluster.store.records import secrets
-from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.deliveries import (
+    RolloutRecord,
+    RolloutState,
+    RolloutTarget,
+    TargetState,
+)
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.services import (
+    FailureAction,
     ServiceSpec,
     TaskRecord,
     TaskState,
@@ -103,10 +109,11 @@ def get_latest(view: View, secret_id: SecretId) -> secrets.RotationRecord | None
 def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether the latest rotation passed version `number` to the secret's current hook.
 
-    A rotation passes two versions to its hook: the old and the new.
+    A rotation passes two versions to its hook: the old and the new. After failed rotations, the
+    hook also knows the last good version.
     """
     last = get_latest(view, SecretId(secret.id))
-    return (
+    return is_restored_by_hook(view, secret, number) or (
         last is not None
         and last.hook == hook_of(secret)
         and number in {last.previous, last.version}
@@ -213,6 +220,7 @@ GIVEN_UP: Final = "given up by an operator"
 SUPERSEDED: Final = "an urgent rotation took over before the new version was confirmed"
 _REPLACED: Final = "the new version is not primary any more: it was rolled back, or replaced"
 _NOT_BACK: Final = "the previous version is exposed, so the new one stays primary"
+_NO_WAY_BACK: Final = "the previous version was revoked, so the new one stays valid"
 _STAYS: Final = "the third party may still accept the new credential"
 
 
@@ -243,8 +251,8 @@ class Facts:
 
     Revoking now would lock out every program. See the function `waits_for_first_task`.
     """
-    has_failed_program: bool = False
-    """Whether a restarted program has failed during a rollout that has no update policy."""
+    last_good: VersionNumber | None = None
+    """The last version that worked, if a program's failure protects it (see `last_good`)."""
     waits_for_program: bool = False
     """Whether the old version must stay valid because a program fails with the new version."""
 
@@ -269,7 +277,9 @@ class Push:
 
 @dataclass(frozen=True, slots=True)
 class Revert:
-    """A rotation action: make the previous version primary again and start its rollout."""
+    """A rotation action: make an earlier version primary again and start its rollout."""
+
+    version: VersionNumber
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,6 +287,8 @@ class Call:
     """A rotation action: count an attempt in the store, and then call the secret's hook."""
 
     action: HookAction
+    restores: VersionNumber | None = None
+    """In a `rollback`, the version that must work afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,7 +341,7 @@ def _decide_move(
         case secrets.RotationStep.RETIRE:
             return _decide_retire(rotation, secret, facts, now_s)
         case secrets.RotationStep.REVERT:
-            return _decide_revert(rotation, secret, now_s)
+            return _decide_revert(rotation, secret, facts, now_s)
         case secrets.RotationStep.ROLLBACK:
             return _decide_rollback(rotation, secret, facts, now_s)
         case secrets.RotationStep.DONE | secrets.RotationStep.FAILED:
@@ -488,11 +500,10 @@ def _decide_retire(
 
     The hook revokes the old version once no program should need that version any more.
     """
+    # An operator went back to the last good version, which the hook was not asked to revoke.
+    if any(owed.is_rollback and owed.version == rotation.version for owed in secret.revocations):
+        return _begin_rollback(rotation, BY_HAND)
     if secret.primary.number == rotation.previous:
-        # An operator went back because a program failed. The hook was not asked to revoke the old
-        # credential yet, so the rotation can still be undone.
-        if facts.has_failed_program and not rotation.attempts:
-            return _begin_rollback(rotation, BY_HAND)
         # The third party may already refuse the old credential: an operator must check.
         why = "the secret was rolled back after the hook confirmed the new credential"
         return WriteState(
@@ -515,21 +526,23 @@ def _decide_retire(
 
 
 def _decide_revert(
-    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, now_s: float
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
 ) -> Move:
     """Return a failed rotation's next action in the step `revert`.
 
-    Normally the old version becomes primary again. This is skipped if its value is destroyed, or if
-    the failed version is no longer primary. An exposed version returns only if an operator has used
-    `--give-up`.
+    Normally the last good version becomes primary again. This is skipped if its value is destroyed,
+    or if the failed version is no longer primary. An exposed version returns only if an operator
+    has used `--give-up`, and a revoked version never does.
     """
-    previous = versions.find(secret, rotation.previous)
+    previous = versions.find(secret, facts.last_good or rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
         return WriteState(_with_step(rotation, secrets.RotationStep.ROLLBACK, rotation.error))
     # A thief may know the old version, so only an operator's `--give-up` brings it back.
     if is_exposed(secret, previous.number) and rotation.error != GIVEN_UP:
         return WriteState(_with_failure(rotation, f"{rotation.error}; {_NOT_BACK}", now_s))
-    return Revert()
+    if previous.revoked is not None:
+        return WriteState(_with_failure(rotation, f"{rotation.error}; {_NO_WAY_BACK}", now_s))
+    return Revert(previous.number)
 
 
 def _decide_rollback(
@@ -554,7 +567,24 @@ def _decide_rollback(
             return Wait(f"version {rotation.version} is still in use")
         if version is not None and versions.in_overlap(version, now_s):
             return Wait(f"version {rotation.version} is still active", version.retire_at)
-    return _call_when_due(rotation, HookAction.ROLLBACK, now_s)
+    return _call_rollback(rotation, secret, facts, now_s)
+
+
+def _call_rollback(
+    rotation: secrets.RotationRecord, secret: secrets.SecretRecord, facts: Facts, now_s: float
+) -> Move:
+    """Have the hook restore the version that the secret went back to, unless that was revoked.
+
+    If a typed value is primary instead, the hook restores the version from before the rotation.
+    """
+    primary = secret.primary.number
+    went_back_to = primary if primary < (rotation.version or 0) else None
+    revoked = {version.number for version in secret.versions if version.revoked is not None}
+    for number in (went_back_to, rotation.previous, facts.last_good):
+        if number is not None and number not in revoked:
+            move = _call_when_due(rotation, HookAction.ROLLBACK, now_s)
+            return replace(move, restores=number) if isinstance(move, Call) else move
+    return _end_rollback(rotation, f"{rotation.error}; {_NO_WAY_BACK}", now_s)
 
 
 def _call_when_due(rotation: secrets.RotationRecord, action: HookAction, now_s: float) -> Move:
@@ -612,6 +642,7 @@ def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
     stored_rollout = view.rollouts.get(rotation.rollout) if rotation.rollout is not None else None
     rollout = stored_rollout.record if stored_rollout is not None else None
     moving = is_rolling_out(view, rotation.secret_id)
+    goes_back = rotation.step in {secrets.RotationStep.REVERT, secrets.RotationStep.ROLLBACK}
     return Facts(
         secret=stored.record if stored is not None else None,
         moving=moving,
@@ -626,10 +657,9 @@ def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
         waits_for_first_task=not moving
         and stored is not None
         and waits_for_first_task(view, stored.record, rotation),
-        has_failed_program=rollout is not None
-        and rollout.policy is None
-        and any(map(has_failed_program, rollout.targets)),
+        last_good=last_good.find_protected(view, stored.record) if stored and goes_back else None,
         waits_for_program=stored is not None
+        and rotation.step is secrets.RotationStep.RETIRE
         and waits_for_program(view, stored.record, rotation.previous),
     )
 
@@ -685,38 +715,31 @@ def waits_for_first_task(
 
 
 def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether revoking version `number` must wait because a restarted program fails.
+    """Return whether revoking version `number` must wait, because it is the last that worked.
 
-    The operator may then want to roll back. So no old version is revoked while the rotation runs.
-    After the rotation, only the previous primary version waits. Otherwise a broken program could
-    block all revocations forever.
-
-    The result is always False in these cases:
-
-    - The version is exposed.
-    - The rollout has an update policy.
-    - The store's format is below 3, and so cannot record a postponed revocation.
+    There is no wait if an operator has chosen to continue despite failures, or if the store's
+    format is below 3, and so cannot record a postponed revocation.
     """
-    rollout = find_paused_by_program(view, secret.id)
-    if rollout is None or rollout.policy is not None:
+    good = last_good.find_last_good(view, secret)
+    policy = good.failed.policy if good.failed is not None else None
+    if policy is not None and policy.on_failure is FailureAction.CONTINUE:
         return False
-    if not view.can_store("secret.revocations") or is_exposed(secret, number):
-        return False
-    running, left = get_open(view, SecretId(secret.id)), versions.previous_primary(secret)
-    is_open = running is not None and running.record.rollout == rollout.id
-    return is_open or (left is not None and left.number == number)
+    return good.is_protected and good.number == number and view.can_store("secret.revocations")
 
 
-def undoes_stalled_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether a rollback to version `number` would undo a stalled rotation.
+def is_restored_by_hook(view: View, secret: secrets.SecretRecord, number: int) -> bool:
+    """Return whether a rollback to version `number` would undo the hook's failed rotations.
 
-    A rotation stalls when a restarted program fails with the new version. Going back to the
-    replaced version undoes the rotation. The hook then tests the old version and revokes the new
-    version.
+    The hook then restores that version, and revokes those that followed it. It is not called if
+    only typed values followed, because it has changed nothing for them.
     """
     running = get_open(view, SecretId(secret.id))
-    is_way_back = running is not None and running.record.previous == number
-    return is_way_back and waits_for_program(view, secret, number)
+    is_replacing = running is not None and running.record.version == secret.primary.number
+    return waits_for_program(view, secret, number) and any(
+        (owed.version, owed.hook) == (number, hook_of(secret))
+        and (is_replacing or not owed.is_by_hand)
+        for owed in secret.revocations
+    )
 
 
 def _has_version(view: View, task: TaskRecord, secret: secrets.SecretRecord, number: int) -> bool:
@@ -811,11 +834,12 @@ def _delays_hook(view: View, rollout: RolloutRecord, target: RolloutTarget) -> b
     status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
     if rollout.policy is None or secret is None or service is None or status is None:
         return False
-    return (
-        awaits_proof(target, status.record, service.record.spec)
-        and is_routine(secret.record, rollout.started_at)
-        and _is_up(view, target)
-    )
+    # A task that has failed does not become healthy because its node goes away.
+    if _is_up(view, target):
+        is_in_doubt = awaits_proof(target, status.record, service.record.spec)
+    else:
+        is_in_doubt = has_failed(target) and rollout.state is RolloutState.PAUSED
+    return is_in_doubt and is_routine(secret.record, rollout.started_at)
 
 
 def _is_waited_for(view: View, target: RolloutTarget) -> bool:

@@ -72,6 +72,23 @@ def with_retry(
     return msgspec.structs.replace(secret, schedule=sooner, updated_at=now_s)
 
 
+def with_overdue_postponed(view: View, secret: SecretRecord) -> SecretRecord:
+    """Return a secret whose failed rotation was just rolled back, with its schedule not overdue.
+
+    A paused rollout holds the schedule, which would otherwise break the program again at once. A
+    rotation that is needed or was requested is not postponed.
+    """
+    schedule, primary, now_s = secret.schedule, secret.primary, secret.updated_at
+    if schedule is None or schedule.next_at is None or schedule.next_at > now_s:
+        return secret
+    # Before format 3, a queued request looks like an overdue schedule.
+    may_be_queued = secret.queued is not None or not view.can_store("secret.queued")
+    if may_be_queued or primary.exposed_at is not None or primary.revoked is not None:
+        return secret
+    later = msgspec.structs.replace(schedule, next_at=now_s + schedule.every_s)
+    return msgspec.structs.replace(secret, schedule=later)
+
+
 def is_due_soon_after(secret: SecretRecord, at_s: float) -> bool:
     """Return whether the secret's next scheduled rotation is due by `at_s` + `RETRY_S`."""
     next_at = secret.schedule.next_at if secret.schedule is not None else None

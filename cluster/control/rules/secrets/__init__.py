@@ -7,6 +7,7 @@ moment. Each value is a numbered version, and a replaced version stays valid for
     generators      values that the manager makes, so that no person sees them
     references      which services use a secret, and so block its removal
     version_uptake  whether a task has switched to a version
+    last_good       the last version that worked, which outlasts the failures of newer ones
     ownership       whose services have a say in the rotation of a shared secret
     value_marks     how a repeated import recognises an unchanged value without reading it
 """

@@ -13,6 +13,7 @@ from strongroom.cluster.control.rules.secrets.versions import previous_primary
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.secrets import SecretRecord
+from strongroom.cluster.store.records.services import TaskStatusRecord
 from strongroom.cluster.store.view import View
 
 
@@ -24,6 +25,8 @@ class Uptake(Enum):
     NOTIFYING = auto()
     UNPROVEN = auto()
     """A restarted program runs, but may still fail."""
+    NOT_RUN = auto()
+    """No program has run since one failed, and none is expected to start."""
     COMPLETE = auto()
 
 
@@ -43,7 +46,15 @@ def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
         return Uptake.RESTARTING
     if notices.COMMAND_RUNS in parts or (has_hook and notices.owes_notification(notice)):
         return Uptake.NOTIFYING
-    return Uptake.UNPROVEN if notices.UNPROVEN in parts else Uptake.COMPLETE
+    if notices.UNPROVEN in parts:
+        return Uptake.UNPROVEN
+    return Uptake.NOT_RUN if notices.NOT_RUN in parts else Uptake.COMPLETE
+
+
+def reports_failure(status: TaskStatusRecord) -> bool:
+    """Return whether a task's check fails, or its program has crashed and not worked since."""
+    parts = notices.parts_of(status.on_change_error)
+    return status.healthy is False or notices.RESTART_FAILED in parts or notices.NOT_RUN in parts
 
 
 def is_routine(secret: SecretRecord, changed_at: float) -> bool:
@@ -67,6 +78,13 @@ def is_taking_up(target: deliveries.RolloutTarget) -> bool:
 def has_failed_program(target: deliveries.RolloutTarget) -> bool:
     """Return whether a task in a rollout got its new files, but its program failed to restart."""
     return target.state is deliveries.TargetState.FAILED and target.error == notices.RESTART_FAILED
+
+
+def has_failed(target: deliveries.RolloutTarget) -> bool:
+    """Return whether a task in a rollout got its new files, and then crashed or was unhealthy."""
+    return target.state is deliveries.TargetState.FAILED and target.error.startswith(
+        (notices.RESTART_FAILED, "unhealthy")
+    )
 
 
 def find_paused_by_program(view: View, secret_id: str) -> deliveries.RolloutRecord | None:

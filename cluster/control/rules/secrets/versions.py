@@ -23,7 +23,7 @@ retires when it is due and nothing needs it any more. Version numbers are never 
 
 A rollback can make a version primary again as long as its value is stored. The setting `keep` says
 how many retired values stay in the store. The most recently used values are chosen. A value also
-stays while the secret's hook has yet to revoke it.
+stays while the secret's hook has yet to revoke it, or as the last that worked (`last_good`).
 
 Begin with `rotated` and `retire_due`. Records are immutable, so a function with a name like
 `rotated` returns a changed copy, which the caller commits. No function here sees a value. Source:
@@ -322,6 +322,19 @@ def had_no_overlap(secret: secrets.SecretRecord, version: secrets.SecretVersion)
     return version.retire_at is not None and began_at is not None and version.retire_at <= began_at
 
 
+def may_have_leaked(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
+    """Return whether a replaced version is exposed, or an urgent rotation has followed it.
+
+    An urgent rotation ends the overlap of a version in the moment in which it creates the next.
+    """
+    created = {later.created_at: later.number for later in secret.versions}
+    return version.exposed_at is not None or any(
+        left.retire_at is not None and created.get(left.retire_at, 0) > left.number
+        for left in secret.versions
+        if left.left_turn >= version.left_turn
+    )
+
+
 def with_overlaps_ended(
     secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
 ) -> secrets.SecretRecord:
@@ -392,6 +405,11 @@ def repair_command(secret: secrets.SecretRecord) -> str:
         return ""
     # Without the hook, the third party would not know a generated value.
     return f"strongroom secret rotate {secret.name} {'--generate' if hook_of(secret) else 'FILE'}"
+
+
+def revoke_command(secret: secrets.SecretRecord) -> str:
+    """Return the command line that makes a hook revoke the old versions, even if tasks fail."""
+    return f"strongroom secret rotate {secret.name} --generate --overlap 0s --on-failure continue"
 
 
 def may_have_revoked(secret: secrets.SecretRecord) -> bool:

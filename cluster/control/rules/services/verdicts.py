@@ -71,7 +71,7 @@ def judge(
     # Nobody runs the check of a node that is down, so its last result says nothing.
     passes = None if node is NodeState.DOWN else report.healthy
     problems = tuple(_find_problems(report, withheld, fails_check=passes is False))
-    doubt = _find_doubt(report.on_change_error, check, passes)
+    doubt = find_doubt(report.on_change_error, check, passes)
     if check is None:
         health = ""
     elif passes is None or report.health_detail.startswith(NOT_ASKED):
@@ -107,6 +107,8 @@ def _find_problems(
     if status.certificate_invalid:
         text = "by the node's clock, it has expired or is not valid yet"
         yield Problem(State.CERTIFICATE_INVALID, Code.CERTIFICATE_INVALID, text, "")
+    if status.on_change_error and find_doubt(status.on_change_error, None, None) is Doubt.NOT_RUN:
+        yield Problem(State.NOT_RUN, Code.PROGRAM_NOT_RUN, notices.NOT_RUN, "")
 
 
 def _find_program_problem(status: TaskStatusRecord) -> Problem | None:
@@ -126,7 +128,8 @@ def _find_program_problem(status: TaskStatusRecord) -> Problem | None:
     )
 
 
-def _find_doubt(notice: str, check: Health | None, passes: bool | None) -> Doubt | None:
+def find_doubt(notice: str, check: Health | None, passes: bool | None) -> Doubt | None:
+    """Return why a task's program is not known to work, given its notice and its check's result."""
     parts = notices.parts_of(notice)
     if notices.RESTART_FAILED in parts:
         return Doubt.RESTART_FAILED
@@ -137,7 +140,7 @@ def _find_doubt(notice: str, check: Health | None, passes: bool | None) -> Doubt
     if notices.UNPROVEN in parts and not is_proven:
         return Doubt.UNPROVEN
     if check is None or passes:
-        return None
+        return Doubt.NOT_RUN if notices.NOT_RUN in parts and not is_proven else None
     return Doubt.CHECK_PENDING if passes is None else Doubt.CHECK_FAILED
 
 

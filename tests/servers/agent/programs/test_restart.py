@@ -15,6 +15,7 @@ from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.agent.programs import notify_relay, restart
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.mount_watch import REPLACED
+from strongroom.agent.programs.recovery_run import run_observed
 from strongroom.agent.programs.starts import StartRecord, load_starts
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -56,9 +57,15 @@ def test_exec_does_not_restart_a_failed_program_if_no_secret_has_changed(tmp_pat
 
 @pytest.mark.parametrize(
     ("code", "received", "state"),
-    [(3, signal.SIGHUP, "crashed"), (0, signal.SIGHUP, "running"), (3, signal.SIGTERM, "running")],
+    [
+        (3, signal.SIGHUP, "crashed"),
+        (0, signal.SIGHUP, "running"),
+        (3, signal.SIGTERM, "running"),
+        (0, signal.SIGTERM, "running"),
+        (0, signal.SIGCHLD, "succeeded"),
+    ],
 )
-def test_exec_records_a_crash_only_if_its_program_fails_without_having_received_sigterm(
+def test_exec_records_how_its_program_ended_unless_it_was_told_to_stop(
     tmp_path, code, received, state
 ):
     record = StartRecord(tmp_path, {}, "program")
@@ -66,6 +73,19 @@ def test_exec_records_a_crash_only_if_its_program_fails_without_having_received_
         tmp_path / "web", lambda watch: watch.note_signal(received) or code, record=record
     )
     assert [start.state for start in load_starts(tmp_path)] == [state]
+
+
+@pytest.mark.parametrize(
+    ("code", "received", "states"),
+    [(0, signal.SIGCHLD, ["succeeded"]), (3, signal.SIGCHLD, ["crashed"]), (0, signal.SIGTERM, [])],
+)
+def test_plain_exec_after_a_failure_records_how_its_program_ended_unless_it_was_told_to_stop(
+    tmp_path, code, received, states
+):
+    launch = Launch(tmp_path, tmp_path, 1, 1, ("program",))
+    record = StartRecord(tmp_path, {}, "program")
+    run_observed(launch, lambda run: run.watches[0].note_signal(received) or code, record, {})
+    assert [start.state for start in load_starts(tmp_path)] == states
 
 
 def test_exec_retries_a_program_that_fails_after_being_restarted_for_a_new_secret(

@@ -22,44 +22,11 @@ from strongroom.cluster.protocol.notices import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import build_service_draft
+from tests.unit.control.rules.agent_reports import is_revoked, report, rotate, update_service
 from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
 
 IN_ENVIRONMENT = f"{OLD_ENVIRONMENT} sh (process 7); {RESTART_ADVICE}"
 UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handles SIGHUP"]
-
-
-async def report(rotating, notice, after_s=0.0):
-    """Advance the clock by `after_s` seconds, and drive a secret rotation forward with a simulated
-    agent. The agent reports that it has mounted the new password. It adds the message `notice`,
-    which says why the service's program does not use that password yet.
-    """
-    lab, duty = rotating.control, rotating.duty()
-    lab.clock.advance(after_s)
-    for _ in range(10):
-        await duty.round()
-        number = rotating.secret.primary.number
-        await lab.report_mounted("web", rotating.node_id, {"db": number})
-        (status,) = lab.view.task_statuses.values()
-        await lab.write(
-            replace(status.record, healthy=True, on_change_error=notice if number > 1 else "")
-        )
-        await lab.run_rounds(lab.duty(), rounds=1)
-
-
-async def rotate(rotating, notice, **draft):
-    await rotating.start(**draft)
-    await report(rotating, notice)
-
-
-async def update_service(rotating, **fields):
-    lab = rotating.control
-    await lab.services.update(lab.context(), "web", build_service_draft("web", "db", **fields))
-    await rotating.apply()
-
-
-def is_revoked(rotating):
-    return rotating.party.accepted == {rotating.value()}
 
 
 @pytest.mark.parametrize("canary", [0, 1])
@@ -160,7 +127,7 @@ async def test_crashed_program_does_not_block_the_next_rotation(rotating, canary
     await rotate(rotating, RESTART_FAILED)
     await rotate(rotating, RESTART_FAILED)
     assert rotating.secret.primary.number == 3
-    assert len(rotating.party.accepted) == 3
+    assert rotating.party.accepted == {b"first", rotating.value(3)}
     await report(rotating, "")
     assert is_revoked(rotating)
 
@@ -217,11 +184,11 @@ async def test_rollout_continues_if_an_application_crashes_after_being_updated_s
 
 
 @pytest.mark.threat("T-198")
-async def test_old_password_is_eventually_revoked_even_if_the_program_never_runs(rotating):
+async def test_program_that_never_runs_holds_only_the_last_password_that_worked(rotating):
     for _ in range(4):
         due_in_s = rotating.secret.schedule.next_at - rotating.control.clock.now_s()
         await report(rotating, RESTART_FAILED, after_s=due_in_s + 1)
-    assert rotating.party.accepted == {rotating.value(number) for number in (3, 4, 5)}
+    assert rotating.party.accepted == {b"first", rotating.value(5)}
 
 
 @pytest.mark.threat("T-198")
@@ -240,14 +207,15 @@ async def test_urgent_password_revocation_does_not_wait_for_the_application_to_r
     assert is_revoked(rotating)
 
 
-@pytest.mark.control("T-198", without="cluster/control/rules/secrets/version_uptake.py::is_routine")
+@pytest.mark.control("T-198", without="cluster/control/rules/secrets/versions.py::may_have_leaked")
 async def test_application_crash_would_delay_an_urgent_password_revocation_if_urgency_were_ignored(
     rotating, monkeypatch
 ):
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert is_revoked(rotating)
+    await report(rotating, "")
     monkeypatch.setattr(
-        "strongroom.cluster.control.rules.secrets.version_uptake.is_routine", lambda *_: True
+        "strongroom.cluster.control.rules.secrets.versions.may_have_leaked", lambda *_: False
     )
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert rotating.value(2) in rotating.party.accepted
