@@ -3,7 +3,7 @@
 When CI retries a failed deployment, the second run has nothing to store. That must not count as a
 success. If the first run's rollout is still open, the command follows it. Otherwise the command
 judges the tasks as they are now: an ended rollout may have been deleted, and the cause of its
-failure may be gone.
+failure may be gone. A crash that another change caused is only a warning (see `blame`).
 
 Source: docs/design/internals.md#watching-a-restart.
 """
@@ -14,10 +14,11 @@ from argparse import Namespace
 from collections.abc import Collection, Iterator
 from contextlib import redirect_stdout, suppress
 
+from strongroom.cluster.cli.delivery.blame import Blame
 from strongroom.cluster.cli.delivery.restarts import POLL_S, RestartWatch
 from strongroom.cluster.cli.delivery.rollout import Change, follow
 from strongroom.cluster.client.connection import Connection
-from strongroom.cluster.client.output import ExitCode, complain, waiting_for, warn
+from strongroom.cluster.client.output import ExitCode, complain, print_problem, waiting_for, warn
 from strongroom.cluster.client.rollout_report import name_tasks
 from strongroom.cluster.protocol.api import rollouts, services
 from strongroom.cluster.protocol.api.secrets import Secret
@@ -27,6 +28,7 @@ from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.task_states import Doubt, State
 
 _NAMED = 10
+_IF_STOPPED = "if the program is stopped, start it, or add `--detach`"
 
 
 class StoredChange:
@@ -53,6 +55,8 @@ class StoredChange:
         shared = (secret for secret in rotated if not (service and secret.get("owner_decides")))
         users = {user for secret in shared for user in secret.get("used_by", ())}
         self._services = sorted({service, *users} - {""})
+        self._excused: set[str] = set()
+        """The tasks that fail because of another change, as in "web on n1"."""
 
     def confirm(self, restarts: RestartWatch, *, may_have_failed: bool = False) -> ExitCode:
         """Wait until the change works, or else print why not. Return the exit code.
@@ -60,14 +64,20 @@ class StoredChange:
         A failing health check can have many causes. It counts only if the change's rollout has
         failed, or `may_have_failed` because it was deleted before the command read its result.
         """
-        for rollout in self._fetch_rollouts():
+        listed = self._fetch_rollouts()
+        blame = Blame(self._args, self._connection, listed)
+        for rollout in filter(self._is_own, listed):
             may_have_failed |= rollout["state"] == "failed"
-            if rollout["finished_at"] is None and (code := self._follow(rollout, restarts)):
+            is_awaited = rollout["finished_at"] is None and not self._excuse_pause(rollout, blame)
+            if is_awaited and (code := self._follow(rollout, restarts)):
                 return code
         if behind := self._await_files():
             why = f"the change is stored, but is missing for {join_first(behind, _NAMED)}"
             return complain(f"{why}; see `strongroom status`", ExitCode.STILL_WAITING)
-        doubts = restarts.wait(self._fetch_doubts(), self._fetch_doubts)
+        doubts = restarts.wait(self._fetch_doubts(blame), lambda: self._fetch_doubts(blame))
+        if self._excused:
+            names = join_first(sorted(self._excused), _NAMED)
+            warn(f"the program fails after another change: {names}; see `strongroom status`")
         if names := name_tasks(doubts, Doubt.RESTART_FAILED):
             failure = f"{names}: {RESTART_FAILED}"
         elif may_have_failed and (names := name_tasks(doubts, Doubt.CHECK_FAILED)):
@@ -76,23 +86,21 @@ class StoredChange:
             return ExitCode.DONE
         advice = (
             "fix the program or its values; on a terminal, `strongroom status` names a safe way "
-            "back, if any"
+            f"back, if any; {_IF_STOPPED}"
         )
         return complain(f"the change is stored, but fails: {failure}; {advice}", ExitCode.STOPPED)
 
-    def _fetch_rollouts(self) -> Iterator[rollouts.Rollout]:
+    def _fetch_rollouts(self) -> list[rollouts.Rollout]:
         try:
-            listed = self._connection.send(rollouts.list_rollouts())["rollouts"]
+            return self._connection.send(rollouts.list_rollouts())["rollouts"]
         except IntegrityError as error:  # damage to an unrelated secret or service causes this too
             warn(f"only the tasks are judged, because no rollout can be listed: {error.message}")
-            return
-        for rollout in listed:
-            if rollout["what"] == "rotate":
-                is_own = rollout["version"] == self._versions.get(rollout["name"])
-            else:
-                is_own = rollout["name"] == self._service and self._is_own_update(rollout)
-            if is_own:
-                yield rollout
+            return []
+
+    def _is_own(self, rollout: rollouts.Rollout) -> bool:
+        if rollout["what"] == "rotate":
+            return rollout["version"] == self._versions.get(rollout["name"])
+        return rollout["name"] == self._service and self._is_own_update(rollout)
 
     def _is_own_update(self, rollout: rollouts.Rollout) -> bool:
         if self._spec_number:
@@ -104,16 +112,39 @@ class StoredChange:
         has_attached = bool(self._versions.keys() - {file["source"] for file in before})
         return has_attached and rollout["spec_number"] == service["spec_number"]
 
+    def _excuse_pause(self, rollout: rollouts.Rollout, blame: Blame) -> bool:
+        """Return whether a rollout has reached every task, and is paused only by other changes."""
+        if rollout["state"] != "paused":
+            return False
+        targets = self._connection.send(rollouts.inspect_rollout(rollout["id"]))["targets"]
+        if any(target["state"] in {"pending", "unreachable"} for target in targets):
+            return False
+        failed = {
+            f"{target['service']} on {target['node']}"
+            for target in targets
+            if target["state"] == "failed"
+        }
+        self._excused |= failed & {
+            f"{name} on {task['node']}"
+            for name, task in self._fetch_tasks()
+            if task.get("doubt") and blame.find_first_failure(name, task)
+            if not self._is_to_blame(blame, name, task)
+        }
+        return bool(failed) and failed <= self._excused
+
     def _follow(self, rollout: rollouts.Rollout, restarts: RestartWatch) -> ExitCode:
         name, is_update = rollout["name"], rollout["what"] == "service"
         what = f"spec {rollout['spec_number']}" if is_update else f"secret {name}"
         change, service = Change(name, rollout["id"], {}), name if is_update else ""
+        code = ExitCode.DONE
         # Scripts read from standard output that nothing was changed.
         with suppress(NotFound), redirect_stdout(io.StringIO()):
-            return follow(
+            code = follow(
                 self._args, self._connection, change, what, service=service, restarts=restarts
             )
-        return ExitCode.DONE
+        if code is ExitCode.STOPPED and any(task.get("doubt") for _, task in self._fetch_tasks()):
+            print_problem(_IF_STOPPED)
+        return code
 
     def _await_files(self) -> list[str]:
         """Wait until all tasks have the change; return those that lack it at the timeout."""
@@ -137,19 +168,21 @@ class StoredChange:
         lacks_spec = service == self._service and (task["spec_number"] or 0) < self._spec_number
         return lacks_version or lacks_spec
 
-    def _fetch_doubts(self) -> list[rollouts.DoubtedTask]:
-        return [
-            {"service": name, "node": task["node"], "doubt": doubt}
-            for name, task in self._fetch_tasks()
-            if (doubt := task.get("doubt"))
-            if doubt == Doubt.RESTART_FAILED or task.get("state") != State.NODE_DOWN
-            if name == self._service or self._is_last_change(task)
-        ]
+    def _fetch_doubts(self, blame: Blame) -> list[rollouts.DoubtedTask]:
+        doubts: list[rollouts.DoubtedTask] = []
+        for name, task in self._fetch_tasks():
+            doubt = task.get("doubt")
+            has_crashed = doubt == Doubt.RESTART_FAILED
+            if not doubt or (task.get("state") == State.NODE_DOWN and not has_crashed):
+                continue
+            if (name == self._service and not has_crashed) or self._is_to_blame(blame, name, task):
+                doubts.append({"service": name, "node": task["node"], "doubt": doubt})
+            elif name == self._service:
+                self._excused.add(f"{name} on {task['node']}")
+        return doubts
 
-    def _is_last_change(self, task: services.Task) -> bool:
-        """Return whether no file of a task has changed after those of this change."""
-        newest = max((file["since"] or "" for file in task["references"]), default="")
-        return any(file["since"] == newest for file in self._select_files(task))
+    def _is_to_blame(self, blame: Blame, service: str, task: services.Task) -> bool:
+        return blame.is_own(service, task, {file["source"] for file in self._select_files(task)})
 
     def _select_files(self, task: services.Task) -> list[services.TaskFile]:
         return [
