@@ -46,9 +46,9 @@ class UseReports:
         table: MountTable,
         find_containers: FindContainers,
         find_use: FindUse = unknown_use,
-        has_failed: Callable[[str], bool] = lambda _service_id: False,
+        awaits_repair: Callable[[str], bool] = lambda _service_id: False,
     ) -> None:
-        self._has_failed = has_failed
+        self._awaits_repair = awaits_repair
         self._table = table
         self._find_containers = find_containers
         self._find_given_use = find_use
@@ -123,9 +123,7 @@ class UseReports:
         else:
             uses |= {i: self._find_given_use(name) for i, name in present.items()}
         # A crashed program needs its files for the repair, and only this node knows of the crash.
-        uses |= dict.fromkeys(
-            filter(self._has_failed, present.keys() & self._moved), wire.Use.RUNNING
-        )
+        uses |= dict.fromkeys(filter(self._awaits_repair, asked), wire.Use.RUNNING)
         return wire.UseReport(request.number, uses, tuple(deprived))
 
     def _find_use(self, service_id: str, users: MountUsers) -> wire.Use:

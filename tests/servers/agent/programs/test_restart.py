@@ -88,6 +88,28 @@ def test_plain_exec_after_a_failure_records_how_its_program_ended_unless_it_was_
     assert [start.state for start in load_starts(tmp_path)] == states
 
 
+@pytest.mark.parametrize(("age_s", "state"), [(13, "failed"), (15, "running")])
+def test_program_has_recovered_once_it_outlasts_its_crash_by_ten_seconds(
+    tmp_path, monkeypatch, age_s, state
+):
+    monkeypatch.setattr(restart, "RETRY_S", 0.0)
+    mount, runs_s = tmp_path / "mount", [0, 4, age_s]
+
+    def run(launch):
+        (watch,) = launch.watches
+        publish(mount, b"two")
+        for _ in range(round(runs_s.pop(0) / watch.period_s)):
+            watch.look(None)
+        if not runs_s:
+            watch.note_signal(signal.SIGTERM)
+        return 3
+
+    publish(mount, b"one")
+    launch = Launch(mount, mount, 1, 1, ("program",))
+    restart.run_restarting(launch, run, StartRecord(tmp_path, {}, "program"), is_unisolated=True)
+    assert [start.state for start in load_starts(tmp_path)] == [state]
+
+
 def test_exec_retries_a_program_that_fails_after_being_restarted_for_a_new_secret(
     tmp_path, monkeypatch
 ):
@@ -143,6 +165,7 @@ def test_restart_counts_as_successful_after_ready_message_or_ten_seconds(
         (watch,) = launch.watches
         for _ in range(round(age_s / watch.period_s)):
             watch.look(None)
+        watch.note_signal(signal.SIGTERM)
         return 0
 
     publish(mount, b"one")
