@@ -8,6 +8,7 @@ from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 
 HIDDEN_SERVICE: Final = "of another team"
 NOT_PROVEN: Final = "not yet proven"
+EARLIER_CAUSE: Final = "an earlier change has failed too, so first see `strongroom status`"
 _NAMED: Final = 10
 _OVER: Final = frozenset({"done", "gone", "back"})
 
@@ -67,6 +68,8 @@ def describe_failed_program(progress: RolloutProgress) -> str:
         return ""
     if repair := progress.get("repair"):
         return f"{progress['reason']}; {describe_revoked(progress.get('version'), repair)}"
+    if progress.get("earlier_cause"):
+        return f"{progress['reason']}; {EARLIER_CAUSE}"
     way_back = _advise_rollback(progress) or "rotate to a value that works"
     return f"{progress['reason']}; fix the program, or {way_back}"
 

@@ -16,6 +16,7 @@ from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.protocol.api.rollouts import Rollout, inspect_rollout
 from strongroom.cluster.protocol.api.services import Service, Task, inspect_service
 from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.protocol.task_states import Doubt
 
 
 class Blame:
@@ -73,6 +74,18 @@ class Blame:
             if state == "failed" and _identify(rollout) in paused:
                 first = rollout
         return first
+
+    def is_corrected(self, name: str, task: Task, paused: Rollout) -> bool:
+        """Return whether a stopped program has got a new value for a secret that failed with it.
+
+        An import of several values pauses all their rollouts, although only one may be wrong.
+        """
+        return task.get("doubt") == Doubt.NOT_RUN and any(
+            self._fetch_state(rollout, name, task) == "failed"
+            for rollout in self._rollouts
+            if rollout["superseded_by"] and _identify(rollout) != _identify(paused)
+            if (rollout["finished_at"] or "") >= paused["started_at"]
+        )
 
     def _was_rotated(self, secrets: set[str], *, since: str) -> bool:
         later = (rollout for rollout in self._rollouts if rollout["started_at"] > since)

@@ -127,8 +127,12 @@ class StoredChange:
         self._excused |= failed & {
             f"{name} on {task['node']}"
             for name, task in self._fetch_tasks()
-            if task.get("doubt") and blame.find_first_failure(name, task)
-            if not self._is_to_blame(blame, name, task)
+            if blame.is_corrected(name, task, rollout)
+            or (
+                task.get("doubt")
+                and blame.find_first_failure(name, task)
+                and not self._is_to_blame(blame, name, task)
+            )
         }
         return bool(failed) and failed <= self._excused
 

@@ -40,6 +40,7 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.client.rollout_report import (
+    EARLIER_CAUSE,
     HIDDEN_SERVICE,
     NOT_PROVEN,
     advise_repair,
@@ -126,8 +127,9 @@ def _inspect(args: Namespace) -> None:
         show_rollout(progress)
     else:
         # Scripts read this output, so a pipe gets only the fields of the released layout.
-        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "unrevoked", "waiting"}
+        newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
         newer |= {"before_revoked", "repair", "before_unfit", "doubts", "proving", "way_forward"}
+        newer |= {"earlier_cause", "unrevoked"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
 
 
@@ -452,23 +454,13 @@ def _report_stop(
         print_json({**change.output, "progress": progress})
     if failure := describe_failed_program(progress):
         return complain(f"{what} is delivered, but failed: {failure}", ExitCode.STOPPED)
-    back = f", or roll it back with `strongroom rollout rollback {rollout}`"
-    if not is_way_back_safe(progress):
-        forward = progress.get("way_forward")
-        back = f", or replace a wrong value with `{forward}`" if forward else ""
     match progress.get("state"):
         case "failed" if wanted == "rolled_back" and _have_only_programs_failed(progress):
             advice = advise_repair(progress, went_back=True)
             return complain(f"{what} ended as failed: {reason}; {advice}", ExitCode.STOPPED)
         case "paused":
-            first = progress.get("retained") or "if it failed, fix the cause"
-            is_by_hand = (reason or "").startswith("paused by ") and not progress.get("retained")
-            then = "" if is_by_hand else f"{first}; then "
-            return complain(
-                f"{what} is paused {describe_pause(progress, reason)}; {then}continue it "
-                f"with `strongroom rollout resume {rollout}`{back}",
-                ExitCode.STOPPED,
-            )
+            pause, advice = describe_pause(progress, reason), _advise_on_pause(progress, rollout)
+            return complain(f"{what} is paused {pause}; {advice}", ExitCode.STOPPED)
         case "rolled_back":
             return complain(
                 f"{what} was rolled back: {reason}; the nodes have what they had before, "
@@ -486,6 +478,19 @@ def _report_stop(
                 f"see `strongroom rollout inspect {rollout}`",
                 ExitCode.STOPPED,
             )
+
+
+def _advise_on_pause(progress: api.RolloutProgress, rollout: str | None) -> str:
+    first = progress.get("retained") or "if it failed, fix the cause"
+    back = f", or roll it back with `strongroom rollout rollback {rollout}`"
+    if progress.get("earlier_cause"):
+        first, back = progress.get("retained") or EARLIER_CAUSE, ""
+    elif not is_way_back_safe(progress):
+        forward = progress.get("way_forward")
+        back = f", or replace a wrong value with `{forward}`" if forward else ""
+    is_by_hand = (progress.get("reason") or "").startswith("paused by ")
+    then = "" if is_by_hand and not progress.get("retained") else f"{first}; then "
+    return f"{then}continue it with `strongroom rollout resume {rollout}`{back}"
 
 
 def _have_only_programs_failed(progress: api.RolloutProgress) -> bool:

@@ -301,12 +301,13 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
     Resuming usually comes first. But if a service has failed and a rollback is safe, the rollback
     comes first, because a resumed rollout would just pause again.
     """
+    is_innocent = outcomes.has_earlier_cause(view, rollout)
     if rollout.policy is None:  # it continues by itself once its programs run
-        version = outcomes.find_rollback_version(view, rollout)
+        version = None if is_innocent else outcomes.find_rollback_version(view, rollout)
         back = ("secret", "rollback", rollout.name, "--to", str(version))
         return [findings.fix("If the value is wrong, go back", *back)] if version else []
     resume = findings.fix("When the cause is fixed, resume it", "rollout", "resume", rollout.id)
-    if not can_go_back(rollout) or rollouts.is_before_revoked(view, rollout):
+    if is_innocent or not can_go_back(rollout) or rollouts.is_before_revoked(view, rollout):
         return [resume]
     undo = findings.fix("If the change is wrong, undo it", "rollout", "rollback", rollout.id)
     secret = view.secrets.get(rollout.secret_id or "")
@@ -319,7 +320,7 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
         return [resume]
     elif undo_advice.would_hide_failure(view, rollout):
         undo["when"] = "Only if the new health check or notification is itself wrong, remove it"
-    elif undo_advice.list_failed_services(rollout):
+    elif outcomes.list_failed_services(rollout):
         return [undo, resume]
     return [resume, undo]
 
@@ -435,8 +436,11 @@ def _with_undo(
         return finding
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects
-    suspect = undo_advice.find_suspect(view, service)
-    if suspect is None or (undo := undo_advice.propose_undo(view, suspect)) is None:
+    suspect = outcomes.find_suspect(view, service)
+    undo = undo_advice.propose_undo(view, suspect) if suspect else None
+    if suspect and not undo and finding["code"] == Code.PROGRAM_OUTDATED:
+        undo = undo_advice.propose_new_value(view, suspect)
+    if suspect is None or undo is None:
         return finding
     # A finished change has put its files in place. A later error, such as an expired certificate,
     # has another cause.

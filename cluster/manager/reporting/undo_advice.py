@@ -5,44 +5,15 @@ of change have different rollback commands, and the wrong command does harm. For
 bad rotation, `service rollback` leaves the bad value in place, and may remove the health check that
 detected the problem.
 
-`find_suspect` therefore picks the rollout that most likely caused the problem, and `propose_undo`
-returns the command that undoes that rollout. When in doubt, no command is suggested.
+`outcomes.find_suspect` therefore picks the rollout that most likely caused the problem, and
+`propose_undo` returns the command that undoes that rollout. When in doubt, no command is suggested.
 """
-
-from operator import attrgetter
 
 from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks
-from strongroom.cluster.control.rules.secrets.versions import follows_primary
 from strongroom.cluster.protocol.api.status import Fix
-from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
-from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.view import View
-
-
-def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
-    """Return the rollout that most likely caused a problem of `service`, or None.
-
-    Once a service fails, all its later rollouts pause too. The suspect is therefore the first
-    rollout that this service paused. If there is none, it is the service's latest rollout.
-    """
-    changes = [
-        rollout
-        for rollout in (stored.record for stored in view.rollouts.intact())
-        if rollout.service_id == service.id
-        or (rollout.secret_id is not None and follows_primary(rollout.secret_id, service.spec))
-    ]
-    changes.sort(key=attrgetter("started_at"))
-    # Once a service fails, every later change pauses too, however good it is.
-    for rollout in changes:
-        if rollout.state is RolloutState.PAUSED and service.id in list_failed_services(rollout):
-            return rollout
-    return changes[-1] if changes else None
-
-
-def list_failed_services(rollout: RolloutRecord) -> set[str]:
-    """Return the ids of the services with a task that has failed in a rollout."""
-    return {target.service_id for target in rollout.targets if target.state is TargetState.FAILED}
 
 
 def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
@@ -53,6 +24,14 @@ def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
     if rollout.secret_id is not None:
         return _undo_rotation(view, rollout)
     return _undo_update(view, rollout)
+
+
+def propose_new_value(view: View, rollout: RolloutRecord) -> Fix | None:
+    """Return the command that replaces a value with which no program has worked, or None."""
+    if outcomes.find_failure_start(view, rollout) is None:
+        return None
+    when = f"If the value of secret {rollout.name} is wrong, replace it"
+    return {"when": when, "command": outcomes.propose_new_value(view, rollout)}
 
 
 def _undo_rotation(view: View, rollout: RolloutRecord) -> Fix | None:

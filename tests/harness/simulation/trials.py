@@ -44,6 +44,12 @@ class SimulatedTrial(ChangeTrial):
             self.program.crashes_with = lambda value: value != OLD
         self._running = self.cluster.members.loop.create_task(self.program.run())
 
+    def stop_program(self):
+        self._running.cancel()
+        self.program.password = None
+        for record in self.agent.base.glob("run/programs/*"):
+            record.unlink()
+
     def ask_program(self):
         if self.program.password in {None, OLD}:
             return self.program.password or "crashed"

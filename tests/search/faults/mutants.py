@@ -306,7 +306,7 @@ MUTANTS: Final = (
         "a rollout does not ask the service's check",
         (
             (
-                "cluster/control/rules/rollouts/progress.py",
+                "cluster/control/rules/rollouts/target_states.py",
                 "in_place and _judge_health(task, status, facts) is False:",
                 "in_place and False:",
             ),

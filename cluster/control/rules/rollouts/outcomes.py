@@ -9,6 +9,7 @@ Source: docs/design/internals.md#watching-a-restart.
 """
 
 from collections.abc import Iterator
+from operator import attrgetter
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rollouts import rollbacks
@@ -25,7 +26,12 @@ from strongroom.cluster.store.records.deliveries import (
     TargetState,
 )
 from strongroom.cluster.store.records.secrets import VersionState
-from strongroom.cluster.store.records.services import SecretReference, ServiceSpec, task_id
+from strongroom.cluster.store.records.services import (
+    SecretReference,
+    ServiceRecord,
+    ServiceSpec,
+    task_id,
+)
 from strongroom.cluster.store.view import View
 
 
@@ -81,6 +87,57 @@ def _changed_files(view: View, rollout: RolloutRecord, target: RolloutTarget) ->
 def _identify_files(spec: ServiceSpec) -> object:
     files = {(file.target, file.secret_id, file.version, file.previous) for file in spec.references}
     return files, spec.certificate
+
+
+def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
+    """Return the rollout that most likely caused a problem of `service`, or None.
+
+    Once a service fails, all its later changes fail too, however good they are. The suspect is
+    therefore the change that failed first. If there is none, it is the service's latest rollout.
+    """
+    changes = [
+        rollout
+        for rollout in (stored.record for stored in view.rollouts.intact())
+        if rollout.service_id == service.id
+        or (rollout.secret_id and versions.follows_primary(rollout.secret_id, service.spec))
+    ]
+    changes.sort(key=attrgetter("started_at"))
+    failed: list[tuple[float, RolloutRecord]] = []
+    for rollout in changes:
+        if rollout.state is RolloutState.PAUSED and service.id in list_failed_services(rollout):
+            failed.append((find_failure_start(view, rollout) or rollout.started_at, rollout))
+        elif any(
+            target.before for target in rollout.targets if target.service_id == service.id
+        ) and (began_at := find_failure_start(view, rollout)):
+            failed.append((began_at, rollout))
+    if failed:
+        return min(failed, key=lambda entry: entry[0])[1]
+    return changes[-1] if changes else None
+
+
+def find_failure_start(view: View, rollout: RolloutRecord) -> float | None:
+    """Return when a failing secret left its last good version, which a retry does not change."""
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    if secret is None or (good := last_good.find_last_good(view, secret.record)).failed is None:
+        return None
+    old = versions.find(secret.record, good.number)
+    left_at = versions.find_overlap_start(secret.record, old) if old is not None else None
+    return (left_at or rollout.started_at) if good.failed.id == rollout.id else None
+
+
+def list_failed_services(rollout: RolloutRecord) -> frozenset[str]:
+    """Return the ids of the services with a task that has failed in a rollout."""
+    failed = (target for target in rollout.targets if target.state is TargetState.FAILED)
+    return frozenset(target.service_id for target in failed)
+
+
+def has_earlier_cause(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether a rotation is paused only by services that an earlier change has broken."""
+    if rollout.secret_id is None or rollout.state is not RolloutState.PAUSED:
+        return False
+    failed = view.services.intact(list_failed_services(rollout))
+    suspects = [find_suspect(view, service.record) for service in failed]
+    return bool(suspects) and all(suspect and suspect.id != rollout.id for suspect in suspects)
 
 
 def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber | None:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from strongroom.cluster.control.rules.rollouts.progress import NO_FILES, NO_HEALTH
+from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.secrets.ownership import STOPPED_BY_OTHERS
 from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING
 

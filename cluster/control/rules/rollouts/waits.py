@@ -9,7 +9,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.placement.placement import shortage_reason
 from strongroom.cluster.control.rules.recovery.restored import list_retained
-from strongroom.cluster.control.rules.rollouts.progress import NO_FILES, NO_HEALTH
+from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import RESTARTING

@@ -4,7 +4,7 @@ import dataclasses
 
 from msgspec.structs import replace
 
-from strongroom.cluster.control.rules.rollouts.progress import released
+from strongroom.cluster.control.rules.rollouts.target_states import released
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutTarget
 from strongroom.cluster.store.records.services import UpdatePolicy

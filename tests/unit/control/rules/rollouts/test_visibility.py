@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.rules.rollouts import visibility
-from strongroom.cluster.control.rules.rollouts.progress import NO_FILES
+from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
 from strongroom.cluster.features.events.operations import Events
 from strongroom.cluster.manager.reporting import object_findings

@@ -6,8 +6,9 @@ from collections import Counter
 from msgspec.structs import replace
 
 from strongroom.cluster.control.rules.rollouts import rollouts
-from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, due_s, released, step
+from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, due_s, step
 from strongroom.cluster.control.rules.rollouts.rollouts import facts_of
+from strongroom.cluster.control.rules.rollouts.target_states import released
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
 from strongroom.cluster.protocol.notices import COMMAND_RUNS, RESTART_FAILED, RESTARTING
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
