@@ -23,6 +23,10 @@ WATCH_S: Final = 50.0
 """The limit without `--timeout`. It covers a program's slow stop, and its successor's proof."""
 CHECK_S: Final = 10.0
 """How long a rollback that restarts a program waits for the first result of its health check."""
+RETRY_S: Final = 35.0
+"""How long a crashed program has to recover, if it may have started before a hook restored its
+password. That covers the pause before its next start, and its proof.
+"""
 POLL_S: Final = 0.5
 
 
@@ -30,8 +34,14 @@ class RestartWatch:
     """Watches the restarts of one command. Creating it starts the command's timeout."""
 
     def __init__(
-        self, args: Namespace, connection: Connection, *, is_rollback: bool = False
+        self,
+        args: Namespace,
+        connection: Connection,
+        *,
+        is_rollback: bool = False,
+        awaits_retry: bool = False,
     ) -> None:
+        self._retry_s = RETRY_S if awaits_retry else 0.0
         self.is_rollback = is_rollback
         self._connection = connection
         self._now_s = connection.clock.monotonic_s
@@ -65,9 +75,7 @@ class RestartWatch:
         began_s = self._now_s()
         # Other changes wait for health checks in their rollout.
         awaits_checks = self.is_rollback and _is_open(tasks, awaits_checks=False)
-        while not _has_crash(tasks) and _is_open(
-            tasks, awaits_checks=awaits_checks and self._now_s() - began_s < CHECK_S
-        ):
+        while self._may_change(tasks, self._now_s() - began_s, awaits_checks=awaits_checks):
             self._end_s = self._end_s or began_s + WATCH_S
             if self._now_s() >= self._end_s:
                 break
@@ -80,6 +88,13 @@ class RestartWatch:
             for line in list_doubts(tasks, awaits_checks=awaits_checks):
                 warn(line)
         return tasks
+
+    def _may_change(
+        self, tasks: list[DoubtedTask], waited_s: float, *, awaits_checks: bool
+    ) -> bool:
+        if _has_crash(tasks):
+            return waited_s < self._retry_s
+        return _is_open(tasks, awaits_checks=awaits_checks and waited_s < CHECK_S)
 
     def _fetch_again(self, tasks: list[DoubtedTask]) -> Iterator[DoubtedTask]:
         """Yield the present doubts about `tasks`. Those of hidden services stay as they were."""

@@ -192,6 +192,10 @@ NOTIFICATION_WAIT_S: Final = 3.0
 
 After this time, a warning says that they may still use the old value.
 """
+_RESTORED_LATER: Final = (
+    "if a hook has replaced the account's only password, it restores the old one now, so see "
+    "`strongroom status` in a minute"
+)
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
 """The task states that are not printed when a task is first seen.
@@ -457,6 +461,8 @@ def _report_stop(
     match progress.get("state"):
         case "failed" if wanted == "rolled_back" and _have_only_programs_failed(progress):
             advice = advise_repair(progress, went_back=True)
+            if progress.get("way_forward", "").endswith("--generate") and "repair" not in progress:
+                advice = f"{_RESTORED_LATER}; otherwise, {advice}"
             return complain(f"{what} ended as failed: {reason}; {advice}", ExitCode.STOPPED)
         case "paused":
             pause, advice = describe_pause(progress, reason), _advise_on_pause(progress, rollout)

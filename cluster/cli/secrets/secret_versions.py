@@ -168,7 +168,9 @@ def _roll_back(args: Namespace) -> int:
         connection,
         change_of(response),
         f"version {version}, rolled back from {left},",
-        restarts=RestartWatch(args, connection, is_rollback=True),
+        restarts=RestartWatch(
+            args, connection, is_rollback=True, awaits_retry="restored_by_hook" in response
+        ),
     )
 
 

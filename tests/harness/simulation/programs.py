@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent.programs.restart import PROBATION_S, PROOF_S, RETRY_S, STARTING_S
+from strongroom.agent.programs.restart import PROOF_S, RETRY_S, STARTING_S, find_proof_s
 from strongroom.agent.programs.starts import StartRecord, State, load_stamps
 
 PERIOD_S: Final = 0.5
@@ -61,7 +61,7 @@ class RestartedProgram:
                 stops_at_s = min(stops_at_s, age_s + self.drain_s)
             elif age_s == self.crash_after_s and self.crashes_with(password):
                 return await (self._crash if state == "running" else self._fail)(stamps)
-            elif age_s >= (PROBATION_S if state == "failed" else PROOF_S):
+            elif age_s >= (find_proof_s(self.crash_after_s) if state == "failed" else PROOF_S):
                 state = "running"
             elif state == "starting" and age_s >= STARTING_S:
                 state = "unproven"

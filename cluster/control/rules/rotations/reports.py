@@ -130,8 +130,7 @@ def describe_revocation(
             reason = (
                 f"a restarted program or its check has failed, and version {owed.version} is the "
                 f"last that worked; hook {owed.hook} is called once the program works with version "
-                f"{secret.primary.number}, or its task is removed; to revoke it without that, run "
-                f"`{versions.revoke_command(secret)}`"
+                f"{secret.primary.number}, or its task is removed"
             )
         case revocations.RevocationState.NEEDS_ROTATION:
             reason = (
@@ -233,7 +232,11 @@ def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iter
                 f"version {owed.version} of secret {secret.name} must still be revoked: "
                 f"{describe_revocation(secret, owed, state)}"
             )
-            finding = (unhealthy if owed.error else weak)(Code.REVOCATION_OWED, why, subject)
+            step = ""
+            if state is revocations.RevocationState.NEEDS_PROGRAM:
+                step = f"only if it has leaked, run `{versions.revoke_command(secret)}`"
+            level = unhealthy if owed.error else weak
+            finding = level(Code.REVOCATION_OWED, why, subject, step=step)
             yield finding | {"fixes": [fix("Follow it", "secret", "rotation", secret.name)]}
 
 
