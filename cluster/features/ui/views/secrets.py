@@ -1,6 +1,6 @@
 """The web UI's pages for secrets: the list, the detail page, and the secret-by-node table."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -14,7 +14,12 @@ from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api.access import list_secret_access
 from strongroom.cluster.protocol.api.rollouts import Rollout, list_rollouts
 from strongroom.cluster.protocol.api.rotations import inspect_rotation
-from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret, list_secrets
+from strongroom.cluster.protocol.api.secrets import (
+    Secret,
+    inspect_secret,
+    list_secrets,
+    list_versions,
+)
 from strongroom.cluster.protocol.api.timeline import show_timeline
 from strongroom.cluster.protocol.errors import NotFound
 
@@ -134,7 +139,6 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     versions = secret["versions"] if secret is not None else []
     history = client.send_optional(show_timeline(name)) if secret else None
     backlog = client.send_optional(inspect_rotation(name)) if secret else None
-    revoked = {row["version"] for row in backlog.get("revoked", ())} if backlog else set()
     now = client.now()
     return {
         "name": name,
@@ -144,7 +148,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "versions": versions[::-1],
         "history": history,
         "timeline": timeline(history["periods"] if history else [], now),
-        "rollback_to": secret and rollback_target(secret, revoked),
+        "rollback_to": secret and fetch_rollback_version(client, name),
         "backlog": backlog,
         "access": secret and client.send_optional(list_secret_access(name)),
         "receipts": deliveries.with_states(where["receipts"]),
@@ -167,27 +171,7 @@ def _fetch_paused_rollout(client: PageClient, name: str) -> Rollout | None:
     return None
 
 
-def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
-    """Return the version to suggest for a rollback: the version just before the primary.
-
-    Returns None if there is no such version, and also in these cases:
-
-    - The version was exposed.
-    - The version has an expiry date.
-    - The version's value has been destroyed.
-    - The secret was already rolled back from this version once.
-    - The secret has a hook, which has already changed the password at the third party.
-    - The secret used to have a hook, which revoked the version. `revoked` lists such versions.
-    """
-    schedule, versions = secret.get("schedule"), secret["versions"]
-    primary = next((version["number"] for version in versions if version["state"] == "primary"), 0)
-    earlier = [version for version in versions if version["number"] < primary]
-    if (
-        not earlier
-        or earlier[-1]["number"] in revoked
-        or (schedule is not None and schedule.get("hook"))
-    ):
-        return None
-    last = earlier[-1]
-    is_unfit = last.get("exposed_at") or last.get("taken_back") or last.get("expires_at")
-    return last["number"] if last.get("value") == "kept" and not is_unfit else None
+def fetch_rollback_version(client: PageClient, name: str) -> int | None:
+    """Return the version of a secret that the managers recommend for a rollback, if any."""
+    listed = client.send_optional(list_versions(name))
+    return listed.get("rollback_version") if listed else None

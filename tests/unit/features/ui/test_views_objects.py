@@ -11,7 +11,7 @@ from strongroom.cluster.client.task_report import describe_state
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import enter_dev
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, format_hour
+from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, format_hour
 
 FILE = {"source": "db", "target": "db", "version_desired": 2, "version_mounted": 2}
 TASK: dict[str, Any] = {
@@ -21,7 +21,11 @@ TASK: dict[str, Any] = {
 SCHEDULE = {"every_s": 60, "next_at": format_hour(9), "generator": "hex", "length": 1, "hook": ""}
 
 
-def list_suggestions(page: Browser, manager: Canned, **secret: object) -> list[str]:
+def list_suggestions(
+    page: Browser, manager: Canned, *, recommends: bool = True, **secret: object
+) -> list[str]:
+    advice = {"rollback_version": 1} if recommends else {}
+    manager.on("GET /v1/secrets/db/versions", (200, {"versions": [], **advice}))
     manager.on("GET /v1/secrets/db/where", (200, {"receipts": []}))
     manager.on("GET /v1/secrets/db", (200, {**SECRET, **secret}))
     return re.findall("<code data-copy>strongroom secret (.*?)<", page.get("/secrets/db").text)
@@ -32,25 +36,18 @@ def test_generate_flag_is_not_suggested_for_manually_set_secret(page: Browser, m
     assert list_suggestions(page, manager) == ["where db", "rotate db FILE", "rollback db --to 1"]
 
 
-@pytest.mark.parametrize(
-    "old",
-    [
-        {"exposed_at": format_hour(2)},
-        {"value": "destroyed"},
-        {"taken_back": True},
-        {"expires_at": format_hour(2)},
-    ],
-)
-def test_rollback_to_unusable_version_is_not_suggested(page: Browser, manager: Canned, old) -> None:
-    versions = [{**VERSION, **old}, SECRET["versions"][1]]
-    assert list_suggestions(page, manager, versions=versions) == ["where db", "rotate db FILE"]
-
-
-def test_rollback_is_not_suggested_for_a_secret_with_a_rotation_hook(
-    page: Browser, manager: Canned
-):
-    found = list_suggestions(page, manager, schedule={**SCHEDULE, "hook": "postgres"})
+def test_rollback_is_suggested_only_if_the_manager_recommends_one(page: Browser, manager: Canned):
+    found = list_suggestions(page, manager, recommends=False, schedule=SCHEDULE)
     assert found == ["where db", "rotation db", "rotate db --generate"]
+
+
+@pytest.mark.parametrize(("reason", "tone"), [("not run", "warn"), ("node down", "bad")])
+def test_list_of_services_shows_a_weak_point_as_a_warning(page, manager, reason, tone):
+    spec = {"labels": {}, "references": []}
+    service = {"name": "web", "spec": spec, "tasks_running": 1, "tasks_desired": 1}
+    found = {"found": 1, "attention": {"web": reason}, "services": [service]}
+    manager.on("GET /v1/search", (200, found))
+    assert f'"badge {tone}">{reason}<' in page.get("/services").text
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ def objects(manager: Canned) -> None:
     reads = {
         "secrets": {"secrets": [], "next": None},
         "secrets/db": build_secret(2),
-        "secrets/db/versions": build_secret(2),
+        "secrets/db/versions": build_secret(2) | {"rollback_version": 1},
         "secrets/db/where": {"id": "s1", "receipts": []},
         "services": {"services": [], "next": None},
         "services/web": build_service(),
@@ -464,7 +464,7 @@ def test_secret_page_warns_if_delivery_records_may_be_incomplete(page, manager, 
     assert ("may have lost records" in page.get("/secrets/db").text) is incomplete
 
 
-def test_rollback_form_does_not_suggest_a_version_newer_than_the_current_one(page, manager) -> None:
+def test_rollback_form_selects_only_the_version_that_the_manager_recommends(page, manager) -> None:
     assert "rollback db --to 1" in page.get("/edit/roll-back?secret=db").text
     rolled_back = build_secret(2)
     first, second = rolled_back["versions"]
