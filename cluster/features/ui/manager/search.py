@@ -24,6 +24,7 @@ from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
 from strongroom.cluster.store.records.services import ServiceRecord
@@ -166,9 +167,12 @@ def _secrets(view: View, principal: policy.Principal, now_s: float) -> _Searched
     rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
     pending = (secret for secret in rotating if reports.has_findings(view, secret, now_s))
     exposed = (stored.record for stored in view.secrets_exposed() if must_rotate(stored.record))
+    rollouts = (stored.record for stored in view.rollouts.intact())
+    paused = (rollout.secret_id for rollout in rollouts if rollout.state is RolloutState.PAUSED)
     troubled = {  # the worst last
         **{expiry.secret.id: "a version expires" for expiry in expiring(with_deadlines, now_s)},
         **{secret.id: "rotation unfinished" for secret in pending},
+        **{str(secret_id): "rollout paused" for secret_id in paused if secret_id},
         **dict.fromkeys(responses.secrets_failing_rotation(view), "rotation fails"),
         **{secret.id: "must be rotated" for secret in exposed},
     }

@@ -9,14 +9,25 @@ from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
+from strongroom.cluster.features.ui.views.secrets import fetch_rollback_version
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyState, list_recovery_keys
-from strongroom.cluster.protocol.api.status import Finding, FindingObject, read_status
+from strongroom.cluster.protocol.api.rollouts import inspect_rollout
+from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix, read_status
 from strongroom.cluster.protocol.errors import NotFound
 
 _WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
 """The kinds of objects that can be in a bad state, and can be filtered by "needs attention"."""
 _FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
 _RESTRICTED: Final = frozenset({"node", "operator"})
+
+
+class Repair(NamedTuple):
+    """A link to the form that repairs a problem, with the entries that it fills in."""
+
+    form: str
+    text: str
+    entries: dict[str, str]
+    when: str = ""
 
 
 class ShownFinding(NamedTuple):
@@ -31,11 +42,8 @@ class ShownFinding(NamedTuple):
     """Hyperlinks, as (title, URL path), to affected objects that the message does not mention."""
     commands: list[tuple[str, str]]
     """Commands that may fix the problem, as `(command line, when to use it or "")`."""
-    rotate: str | None
-    """The name of the exposed secret that the page should offer to rotate, if any.
-
-    It is set only if the operator is allowed to rotate that secret.
-    """
+    repair: Repair | None
+    """The form to offer under `--edit`, if there is one and the operator may use it."""
 
 
 def attention(
@@ -83,11 +91,39 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
         if (line := commands.offered(fix["command"]))
     ]
     # The managers send fixes only to those who may run them.
-    rotate = (
-        objects[0]["name"] if fixes and objects and finding_report.is_exposure(finding) else None
-    )
+    repair = _find_rollback(client, finding["fixes"][0]) if fixes else None
+    if fixes and objects and finding_report.is_exposure(finding):
+        repair = Repair("rotate", f"Rotate {objects[0]['name']}", {"secret": objects[0]["name"]})
     named = [(line, "") for line in commands.named_in(why)]
-    return ShownFinding(parts, links, [*fixes, *named], rotate)
+    return ShownFinding(parts, links, [*fixes, *named], repair)
+
+
+def _find_rollback(client: PageClient, fix: Fix) -> Repair | None:
+    """Return the form that restores the same state as `fix`, if that is a rollback."""
+    words = fix["command"].split()[1:]
+    if words[:-1] == ["rollout", "rollback"]:  # this command has no form of its own
+        words = _translate_rollback(client, words[-1])
+    match words:
+        case ["secret", "rollback", name, "--to", version]:
+            text = f"Roll back {name} to version {version}"
+            return Repair("roll-back", text, {"secret": name, "version": version}, fix["when"])
+        case ["service", "rollback", name]:
+            return Repair("roll-back-service", f"Roll back {name}", {"service": name}, fix["when"])
+        case _:
+            return None
+
+
+def _translate_rollback(client: PageClient, rollout_id: str) -> list[str]:
+    """Return the words of the `secret rollback` or `service rollback` that undoes a rollout."""
+    if (rollout := client.send_optional(inspect_rollout(rollout_id))) is None:
+        return []
+    name = rollout["name"]
+    if rollout["what"] == "rotate":
+        version = fetch_rollback_version(client, name)
+        return ["secret", "rollback", name, "--to", str(version)] if version else []
+    # After two bad updates, `service rollback` would return to the first of them.
+    is_previous = rollout["before"] == (rollout["spec_number"] or 0) - 1
+    return ["service", "rollback", name] if is_previous else []
 
 
 def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
