@@ -82,6 +82,9 @@ part-simulation: venv ## Random stories with faults on the simulated cluster
 	@$(LONG_TESTS) tests/search/simulation
 	@$(MAKE) simulate ARGS= $(FRESH_SEED)
 
+part-bad-days: venv ## A failed rotation and every pair of further steps
+	@$(MAKE) bad-days ARGS=
+
 part-fuzz: test-tools ## More inputs for every property, decoder and route
 	@$(LONG_TESTS) tests/search/fuzz
 	@$(MAKE) property fuzz fuzz-api ARGS= SECONDS_EACH=1
@@ -96,6 +99,10 @@ part-mutants: venv ## A hundred mutants of the code that guards a secret
 part-node-model: venv ## Random changes on one node, judged by what real processes can read
 	@$(MAKE) node-model-planted ARGS=
 	@$(MAKE) node-model ARGS= $(FRESH_SEED)
+
+.PHONY: bad-days
+bad-days: venv ## Play every short day that begins with a failed rotation (ARGS="--steps 3", or --help)
+	@$(PY) -m tests.search.bad_days $(ARGS)
 
 .PHONY: node-model
 node-model: venv ## Compare what four accounts can read on a node with a model (MINUTES=30 SEED=7; needs root)

@@ -1,0 +1,251 @@
+"""Plays one bad day, and judges it by what the operator and the program experience.
+
+The judge never asks the product which version was the last good one. It watches the programs, the
+files and the database, and reads what is printed. docs/design/simulation.md#bad-days lists the
+exceptions to its claims.
+"""
+
+import itertools
+import re
+from enum import StrEnum
+
+from tests.search.bad_days.database import FIRST
+from tests.search.bad_days.days import Day, Step
+from tests.search.bad_days.stage import PERIOD_S, Stage
+
+LONGEST_RETRY_S = 600
+"""The longest pause before a hook's failed call is repeated."""
+
+ROLLBACK = re.compile(r"(secret|rollout) rollback .*")
+NEW_VALUE = re.compile(r"secret rotate \w+ (FILE|--generate)")
+URGENT_VALUE = re.compile(rf"{NEW_VALUE.pattern} .*--overlap 0s.*")
+RESUME = re.compile(r"rollout resume \w+")
+
+
+class Claim(StrEnum):
+    KEPT = "kept"
+    """The last working value is stored and not revoked."""
+    ADVICE = "advice"
+    """The printed advice brings the program back."""
+    CLEARED = "cleared"
+    """After the repair, no alarm and no old password is left."""
+    REVOKED = "revoked"
+    """A revoked password never works again."""
+    BOUNDED = "bounded"
+    """At most one old password is valid, and none from before an urgent rotation."""
+
+
+class Judge:
+    """The operator of one day, who also notes each claim that does not hold."""
+
+    def __init__(self, day: Day, stage: Stage) -> None:
+        self._day, self._stage, self._database = day, stage, stage.database
+        self.violations: dict[Claim, str] = {}
+        self.trace: list[str] = []
+        """What was typed and printed, and the state after each step."""
+        self._stopped: set[Step] = set()
+        self._last_working = {node: {FIRST} for node in range(day.setup.nodes)}
+        """The last value that worked on each node. Empty while an exception has given it up.
+
+        A queued rotation can replace a value seconds after it began to work. Then both count.
+        """
+        self._leaked: set[str] = set()
+        """The values from before the last urgent rotation."""
+        self._versions = {FIRST: 1}
+        self._typed_values = (f"typed-{number}" for number in itertools.count(1))
+        self._error = ""
+        self._findings = stage.list_findings()
+        self._is_stop_unnoticed = False
+
+    def play(self) -> None:
+        assert self._all_work()
+        assert not self._findings, self._findings
+        for step in self._day.steps:
+            self._take(step)
+        for step in (Step.DATABASE, Step.NODE, Step.PROGRAM):
+            if step in self._stopped:
+                self._take(step)
+        self._judge_old_passwords()
+        self._judge_advice()
+        self._judge_repair()
+
+    # Steps
+
+    def _take(self, step: Step) -> None:
+        self.trace.append(f"{step}:")
+        error, self._error = "" if self._all_work() else self._error, ""
+        match step:
+            case Step.BAD | Step.GOOD:
+                self._rotate(is_good=step is Step.GOOD)
+            case Step.URGENT:
+                self._leaked = set(self._versions)
+                self._last_working.clear()
+                self._rotate("--overlap 0s", is_good=False)
+            case Step.ROLLBACK:
+                self._type("secret rollback db")
+            case Step.ADVICE:
+                self._follow(self._find_advice(ROLLBACK, NEW_VALUE, URGENT_VALUE, error=error))
+            case Step.PERIOD:
+                self._stage.makes_good_values = False
+                self._stage.skip(PERIOD_S)
+            case Step.OTHER:
+                self._type("secret rotate other FILE")
+            case Step.FIX:
+                self._stage.is_good = dict.fromkeys(self._stage.is_good, True)
+            case Step.PROGRAM | Step.NODE | Step.DATABASE:
+                self._switch(step)
+        self._observe()
+
+    def _rotate(self, flags: str = "", *, is_good: bool) -> None:
+        self._stage.makes_good_values = is_good
+        source = "--generate" if self._day.setup.has_hook else "FILE"
+        self._type(f"secret rotate db {source} {flags}")
+
+    def _switch(self, step: Step) -> None:
+        on = step in self._stopped
+        self._stopped ^= {step}
+        if step is Step.PROGRAM:
+            is_watched = self._day.setup.has_check or self._day.setup.nodes > 1
+            self._is_stop_unnoticed = self._all_work() and not is_watched
+            self._stage.switch_program(on=on)
+        elif step is Step.NODE:
+            self._stage.switch_agent(on=on)
+        else:
+            self._database.is_up = on
+            if on:
+                self._stage.skip(LONGEST_RETRY_S)
+
+    def _type(self, command: str) -> None:
+        self._error = self._stage.run(command, next(self._typed_values))
+        self.trace.append(f"  $ strongroom {command}")
+        self.trace += [f"  {line}" for line in self._error.splitlines()]
+
+    def _find_advice(self, *kinds: re.Pattern[str], error: str = "") -> str:
+        """Return a command of the first of `kinds` that `error` or `status` prints, or ""."""
+        texts = [error, *self._describe_findings()]
+        if not self._leaked:  # then an urgent rotation is no repair, although `status` mentions it
+            kinds = tuple(kind for kind in kinds if kind is not URGENT_VALUE)
+        commands = re.findall(r"`strongroom ([^`]+)`", "\n".join(texts))
+        return next((line for kind in kinds for line in commands if kind.fullmatch(line)), "")
+
+    def _follow(self, command: str) -> None:
+        if NEW_VALUE.match(command):
+            self._stage.makes_good_values = True
+        if command:
+            self._type(command)
+
+    # Observations
+
+    def _observe(self) -> None:
+        """Let the cluster settle, and judge the claims that must hold after every step."""
+        stage = self._stage
+        stage.settle()
+        stored, self._findings = stage.open_stored_values(), stage.list_findings()
+        self._versions |= stored
+        for value in stored:
+            stage.is_good.setdefault(value, stage.makes_good_values)
+        self._note_working_values()
+        working = set().union(*self._last_working.values())
+        self.trace.append(
+            f"  files {self._name(stage.read_files())}, works {self._all_work()}, "
+            f"last working {self._name(working)}, stored {self._name(stored)}"
+            + (f", valid {self._name(self._database.valid)}" if self._day.setup.has_hook else "")
+        )
+        self.trace += [f"    {text}" for text in self._describe_findings()]
+        if working and working.isdisjoint(stored.keys() - self._database.revoked):
+            self._fail(Claim.KEPT, f"{self._name(working)} is destroyed or revoked")
+        if self._database.revived:
+            self._fail(Claim.REVOKED, f"{self._name(self._database.revived)} was valid again")
+
+    def _note_working_values(self) -> None:
+        for node, value in enumerate(self._stage.ask_programs()):
+            is_absent = node == 0 and Step.NODE in self._stopped
+            if self._stage.works_with(value) and not is_absent and value not in self._leaked:
+                self._last_working[node] = {value}
+            elif node in self._last_working:
+                self._last_working[node] |= self._stage.logins
+        self._stage.logins.clear()
+        is_replaced = self._stage.read_files()[0] not in self._last_working.get(0, ())
+        if self._is_stop_unnoticed and is_replaced:
+            self._last_working.clear()
+
+    def _all_work(self) -> bool:
+        return all(map(self._stage.works_with, self._stage.ask_programs()))
+
+    def _has_left_working_value(self) -> bool:
+        """Return whether a rollback has put a revoked value, or an older one, into the files."""
+        value = self._stage.read_files()[0]
+        newest = max(self._versions[old] for old in set().union(*self._last_working.values()))
+        return value in self._database.revoked or self._versions[value] < newest
+
+    def _is_restored_late(self) -> bool:
+        """Return whether the last error says that the hook has yet to restore the only password."""
+        setup = self._day.setup
+        return setup.hook == "single" and setup.has_check and "only password" in self._error
+
+    def _reports(self, code: str) -> bool:
+        return any(finding["code"] == code for finding in self._findings)
+
+    def _list_old_passwords(self) -> set[str]:
+        if not self._day.setup.has_hook:
+            return set()
+        return self._database.valid - set(self._stage.read_files())
+
+    def _describe_findings(self) -> list[str]:
+        return [
+            f"{finding['level']} {finding['code']}: {finding['why']}"
+            + "".join(f" | {fix['when']}: `{fix['command']}`" for fix in finding.get("fixes", ()))
+            for finding in self._findings
+        ]
+
+    def _name(self, values) -> str:
+        return " ".join(sorted(f"v{self._versions.get(value, '?')}" for value in values)) or "none"
+
+    def _fail(self, claim: Claim, reason: str) -> None:
+        if claim not in self.violations:
+            self.violations[claim] = reason
+            self.trace.append(f"  VIOLATION of {claim}: {reason}")
+
+    # The end of the day, when everything has been started again
+
+    def _judge_old_passwords(self) -> None:
+        old = self._list_old_passwords()
+        if self._leaked and self._reports("rollout_paused") and self._day.setup.has_check:
+            if old & self._leaked and not self._find_advice(URGENT_VALUE):
+                self._fail(Claim.BOUNDED, "`status` does not say how to revoke a leaked password")
+        elif old & self._leaked and not self._reports("rotation_failed"):
+            self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
+        elif len(old) > 1:
+            self._fail(Claim.BOUNDED, f"{self._name(old)} are valid")
+
+    def _judge_advice(self) -> None:
+        # The rollback lets a queued rotation start, which may break the program once more.
+        for _ in range(2 if self._reports("rotation_queued") else 1):
+            if self._all_work():
+                return
+            can_go_back = self._last_working and not self._has_left_working_value()
+            if can_go_back and not self._find_advice(ROLLBACK, error=self._error):
+                self._fail(Claim.ADVICE, "no rollback is printed")
+            if not self._find_advice(ROLLBACK, NEW_VALUE, URGENT_VALUE, error=self._error):
+                self._fail(Claim.ADVICE, "no repair is printed")
+            self._take(Step.ADVICE)
+            if self._error and self._all_work() and not self._is_restored_late():
+                self._fail(Claim.ADVICE, "the command has worked, but reports a failure")
+        if not self._all_work():
+            self._fail(Claim.ADVICE, "the program is still down")
+
+    def _judge_repair(self) -> None:
+        """Correct the program, and type what `status` then asks for."""
+        self._stage.makes_good_values = True
+        if self._findings or not self._all_work():
+            self._take(Step.FIX)
+        for _ in range(3):
+            if command := self._find_advice(RESUME, NEW_VALUE):
+                self._follow(command)
+                self._observe()
+        if not self._all_work():
+            self._fail(Claim.CLEARED, "the corrected program is down")
+        elif self._findings:
+            self._fail(Claim.CLEARED, f"`status` reports {self._findings[0]['code']}")
+        elif old := self._list_old_passwords():
+            self._fail(Claim.CLEARED, f"{self._name(old)} is still valid")

@@ -1,0 +1,128 @@
+"""Plays a day on the simulated cluster, with the real manager, agents and command line."""
+
+import asyncio
+import contextlib
+import shlex
+import time
+from collections.abc import Iterator
+from unittest import mock
+
+from strongroom.agent.programs.monitoring import health
+from strongroom.agent.programs.monitoring.health_checks import HealthChecks
+from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.protocol.api.status import Finding
+from tests.harness.clusters.command_line import open_admin_shell
+from tests.harness.simulation.network import MEMBER
+from tests.harness.simulation.processes import (
+    InProcessCommandLine,
+    SimulatedCluster,
+    simulated_cluster,
+)
+from tests.harness.simulation.programs import RestartedProgram
+from tests.search.bad_days.database import FIRST
+from tests.search.bad_days.days import Setup
+from tests.search.bad_days.stage import PERIOD_S, Stage
+
+QUIET_S = 70
+
+
+class SimulatedStage(Stage):
+    def __init__(self, setup: Setup, cluster: SimulatedCluster) -> None:
+        super().__init__(setup)
+        self._setup, self._members = setup, cluster.members
+        self._agents = {agent.name: agent for agent in cluster.agents}
+        self._shell = open_admin_shell(cluster, InProcessCommandLine)
+        self._programs: dict[str, RestartedProgram] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self.store = cluster.members.managers["m1"].serving().store
+
+    def deploy(self) -> None:
+        hook = "--hook party" if self._setup.has_hook else ""
+        check = "--health-cmd /bin/true" if self._setup.has_check else ""
+        replicas = f"--replicas {self._setup.nodes}"
+        for command in (
+            f"secret create db FILE --generate password --rotate-every {PERIOD_S}s {hook}",
+            "secret create other FILE",
+            f"service create web --secret db --secret other {replicas} {check} --detach",
+        ):
+            error = self.run(command, FIRST)
+            assert not error, error
+        for node in self._agents:
+            self._start_program(node)
+        time.sleep(20)
+
+    async def check_health(self, _basis: health.Basis) -> health.Finding:
+        return health.Finding(self.works_with(self._ask_program(MEMBER.get())))
+
+    def run(self, command: str, value: str) -> str:
+        (self._shell.home / "FILE").write_text(value)
+        done = self._shell.run(*shlex.split(command))
+        assert done.code != 2, (command, done)
+        return done.stderr if done.code else ""
+
+    def list_findings(self) -> list[Finding]:
+        return [
+            finding
+            for finding in self._shell.json("status")["findings"]
+            if {named["kind"] for named in finding["objects"]} & {"service", "secret", "rollout"}
+        ]
+
+    def read_files(self) -> list[str]:
+        return [agent.read("web", "db").decode() for agent in self._agents.values()]
+
+    def ask_programs(self) -> list[str | None]:
+        return [self._ask_program(node) for node in self._agents]
+
+    def switch_program(self, *, on: bool) -> None:
+        if on:
+            self._start_program("n1")
+            return
+        self._tasks.pop("n1").cancel()
+        del self._programs["n1"]
+        for record in self._agents["n1"].base.glob("run/programs/*"):
+            record.unlink()
+
+    def switch_agent(self, *, on: bool) -> None:
+        if on:
+            self._agents["n1"].start()
+        else:
+            self._agents["n1"].stop()
+
+    def skip(self, seconds: float) -> None:
+        self._members.clock.move_calendar(seconds)
+
+    def settle(self) -> None:
+        for _ in range(10):
+            files = self.read_files()
+            time.sleep(QUIET_S)
+            if self.read_files() == files:
+                return
+        raise AssertionError("the files keep changing")
+
+    def _ask_program(self, node: str) -> str | None:
+        return self._programs[node].password if node in self._programs else None
+
+    def _start_program(self, node: str) -> None:
+        agent, service = self._agents[node], self.store.view.service_by_name("web").record
+        program = RestartedProgram(
+            agent.base / "run", service.id, agent.mount("web") / "db", self.works_with
+        )
+        program.drain_s = program.crash_after_s = 0.5
+        program.crashes_with = lambda value: not self.works_with(value)
+        self._programs[node] = program
+        self._tasks[node] = self._members.loop.create_task(program.run())
+
+
+@contextlib.contextmanager
+def open_simulated_stage(setup: Setup) -> Iterator[Stage]:
+    # OpenSSL reads the real date, so the calendar needs room to move forward.
+    with simulated_cluster(agents=setup.nodes, start_s=time.time() - 5 * PERIOD_S) as cluster:
+        stage = SimulatedStage(setup, cluster)
+        # Simulated time does not wait for child processes, so hooks and checks are in memory.
+        hook = {name: getattr(stage.database, name) for name in ("check", "listed", "call", "test")}
+        with (
+            mock.patch.multiple(HookDirectory, **hook),
+            mock.patch.object(HealthChecks, "_check", stage.check_health),
+        ):
+            stage.deploy()
+            yield stage
