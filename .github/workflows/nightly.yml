@@ -43,6 +43,7 @@ jobs:
           - faults
           - stories
           - simulation
+          - bad-days
           - fuzz
           - scale
           - mutants
