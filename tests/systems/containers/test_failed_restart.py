@@ -10,9 +10,8 @@ from tests.harness.clusters.running import wait_until
 PROGRAM = "cat /run/secrets/pw; echo; grep -q bad /run/secrets/pw && sleep 2 && exit 3; sleep 600"
 
 
-@pytest.mark.parametrize("policy", ["always", "no"])
-def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(machine, policy):
-    name = f"restart-{policy}"
+def start_container(machine, name, policy):
+    """Create a secret, a service and a volume called `name`, and run `PROGRAM` with them."""
     machine.ok(f"strongroom secret create {name} -", "first")
     machine.ok(
         f"strongroom service create {name} --secret source={name},target=pw\n"
@@ -21,6 +20,12 @@ def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(mach
         f" -v {name}:/run/secrets {os.environ['BASE_IMAGE']} sh -c '{PROGRAM}'"
     )
     wait_until(lambda: "first" in machine.ok(f"docker logs {name}"), "it has started")
+
+
+@pytest.mark.parametrize("policy", ["always", "no"])
+def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(machine, policy):
+    name = f"restart-{policy}"
+    start_container(machine, name, policy)
     done = machine.run(f"printf bad | strongroom secret rotate {name} -")
     assert done.returncode == 6
     assert f"secret rollback {name} --to 1" in done.stderr
@@ -30,6 +35,34 @@ def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(mach
     if policy == "always":
         assert_views_agree_after_an_urgent_rotation(machine, name)
     machine.ok(f"docker rm -f {name}")
+
+
+def test_working_value_is_kept_until_a_container_without_a_restart_policy_runs_again(machine):
+    name = "bad-day"
+    start_container(machine, name, "no")
+    assert machine.run(f"printf bad | strongroom secret rotate {name} -").returncode == 6
+    # The container stays stopped, so these values neither fail nor prove anything.
+    for value in ("bad-again", "bad-once-more"):
+        done = machine.run(f"printf {value} | strongroom secret rotate {name} -")
+        assert done.returncode == 0, done
+    assert not machine.state(name)["Running"]
+
+    machine.ok(f"strongroom secret rollback {name}")
+    assert list_finding_levels(machine, name) == {"weak"}
+
+    machine.ok(f"docker start {name}")
+    wait_until(lambda: not list_finding_levels(machine, name), "the container has run for a while")
+    assert machine.ok(f"docker logs {name}").split() == ["first", "bad", "first"]
+    machine.ok(f"docker rm -f {name}")
+
+
+def list_finding_levels(machine, name):
+    """Return the levels of what `status` reports about the service or secret `name`."""
+    return {
+        finding["level"]
+        for finding in json.loads(machine.ok("strongroom status --format json"))["findings"]
+        if any(named["name"] == name for named in finding["objects"])
+    }
 
 
 def assert_views_agree_after_an_urgent_rotation(machine, name):
