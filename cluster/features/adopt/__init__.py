@@ -13,6 +13,7 @@ Needs the feature `imports`, and on nodes the agent's `volume_plugin`.
     evidence     verifies that the original values are no longer needed
     removal      deletes the original values from the user's files
     guard        prevents a start of the project without the override file
+    updates      applies the next four to what earlier runs have moved
     repair       corrects unsafe results of earlier runs
     renewal      updates the override file after an image update or an edit
     merging      merges separate secrets that contain the same credential

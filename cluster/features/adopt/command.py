@@ -29,12 +29,10 @@ from strongroom.cluster.features.adopt.credentials import Resolved, resolve_proj
 from strongroom.cluster.features.adopt.engine import inspect_image, list_containers
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.harmless import list_doubtful_copies
-from strongroom.cluster.features.adopt.hook_network import patch_networks, with_hook_network
+from strongroom.cluster.features.adopt.hook_network import with_hook_network
 from strongroom.cluster.features.adopt.moves import (
     HOOK_NETWORK,
-    WORD_FIELDS,
     Adoption,
-    Corrections,
     Move,
 )
 from strongroom.cluster.features.adopt.next_steps import (
@@ -55,9 +53,7 @@ from strongroom.cluster.features.adopt.places import Place, find_places
 from strongroom.cluster.features.adopt.planning import Left, Plan, check_result, make_plan
 from strongroom.cluster.features.adopt.project import (
     Project,
-    environment_of,
     find_project,
-    mapping,
     services_of,
 )
 from strongroom.cluster.features.adopt.readers import find_readers, list_reader_lines
@@ -67,8 +63,6 @@ from strongroom.cluster.features.adopt.removal import (
     find_mounted_files,
     plan_removal,
 )
-from strongroom.cluster.features.adopt.renewal import plan_renewal
-from strongroom.cluster.features.adopt.repair import plan_repair
 from strongroom.cluster.features.adopt.report import (
     Report,
     list_chance_sharing,
@@ -83,6 +77,7 @@ from strongroom.cluster.features.adopt.report import (
 )
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
+from strongroom.cluster.features.adopt.updates import add_restarts, plan_updates
 from strongroom.cluster.features.adopt.waiting import await_files
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
@@ -134,59 +129,50 @@ class _Run:
         exists = project.override.exists()
         self._override = project.override.read_text("utf-8-sig", "replace") if exists else ""
         self._connection = self._connect()
-        # What earlier runs moved. It passes through the repair, the renewal after an image update,
-        # this run's flags and the merges; only then are new credentials added.
         self._before = self._read_adoption() if exists else self._begin_adoption()
+        """What earlier runs of `compose adopt` have moved."""
         self._refuse_stray_guards()
-        self._repair = plan_repair(
-            project, resolved, self._before, self._override, inspect_image, args.harmless
-        )
         # If the override's record does not give the same text again, the user has edited the file.
         self._is_edited = exists and self._override != render_override(self._before)
-        corrections = self._merge_corrections(self._before.corrections)
-        self._renewal = renewal = plan_renewal(
-            project,
-            resolved,
-            self._repair.adoption,
-            self._repair.override,
-            inspect_image,
-            args.harmless,
-        )
-        restarting = self._add_restarts(renewal.adoption)
-        renewal.override = restarts.patch_restarts(renewal.override, renewal.adoption, restarting)
-        connected = with_hook_network(restarting, resolved.configuration, args.hook_network)
-        renewal.override = patch_networks(renewal.override, restarting, connected)
-        merges, notes = merging.find_merges(
-            self._before.moves, corrections.names, dict(args.secret_name)
-        )
-        self._notes = [*renewal.notes, *notes]
-        self._updated = merging.merge_secrets(connected, merges)
-        """The record of the credentials that earlier runs of `compose adopt` have moved.
-
-        This run's repairs and merges are already applied to it. Newly found credentials are not
-        included.
-        """
-        self._has_updates = bool(self._repair.findings) or self._updated != self._before
-        corrected = replace(self._updated, corrections=corrections)
-        self._plan = make_plan(
-            resolved, corrected, inspect_image, args.harmless, is_edited=self._is_edited
-        )
-        if self._has_updates and self._is_edited:
-            self._plan = self._plan_without_new()  # their refusal must not hold up the updates
-        self._plan.adoption = self._add_networks(self._add_restarts(self._plan.adoption))
-        self._notes += restarts.list_restart_notes(self._before, self._plan.adoption)
-        self._plan.merges = merges
-        self._plan.repaired = [*self._repair.wrapped, *renewal.rewritten]
-        self._notes += list_leaks(self._before.moves, self._plan.leaked, project.override.name)
+        self._updates = plan_updates(args, project, resolved, self._before, self._override)
+        self._plan = self._plan_moves()
+        self._notes = self._list_plan_notes()
         self._originals = {
             move.service: find_originals(resolved, move) for move in self._plan.adoption.moves
         }
         self._up = f"{project.command_line()} up -d"
 
+    def _plan_moves(self) -> Plan:
+        """Add the newly found credentials to what was moved earlier, after its updates."""
+        args, updates = self._args, self._updates
+        corrected = replace(updates.adoption, corrections=updates.corrections)
+        plan = make_plan(
+            self._resolved, corrected, inspect_image, args.harmless, is_edited=self._is_edited
+        )
+        if updates.are_due and self._is_edited:
+            plan = self._leave_out_new(plan)  # their refusal must not hold up the updates
+        plan.adoption = self._add_networks(add_restarts(args, self._resolved, plan.adoption))
+        plan.merges = updates.merges
+        plan.repaired = [*updates.repair.wrapped, *updates.rewritten]
+        return plan
+
+    def _list_plan_notes(self) -> list[str]:
+        before, after = self._before, self._plan.adoption
+        return [
+            *self._updates.notes,
+            *(
+                f"{name}: it joins the network {HOOK_NETWORK}, which `small-cluster start` creates"
+                for name in after.networks
+                if name not in before.networks
+            ),
+            *restarts.list_restart_notes(before, after),
+            *list_leaks(before.moves, self._plan.leaked, self._project.override.name),
+        ]
+
     def show_plan(self) -> int:
         """Check and print the plan for moving the project's credentials; return the exit code."""
         additions = self._note_additions(self._check_plan())
-        if self._plan.new or self._has_updates or additions:
+        if self._plan.new or self._updates.are_due or additions:
             later = list_steps_after_plan(self._args)
             return self._report("planned", [], [*self._list_splits(), *later.sentences], later)
         return self._report_unchanged()
@@ -199,9 +185,9 @@ class _Run:
         that prevents a start without the override file.
         """
         objects = self._check_plan()
-        repair = self._repair
+        repair = self._updates.repair
         additions = self._note_additions(objects)
-        has_work = self._plan.new or self._has_updates or additions
+        has_work = self._plan.new or self._updates.are_due or additions
         if not has_work or objects is None or self._connection is None:
             return self._report_unchanged()
         # Files first: with the override, a container does not start without them.
@@ -240,12 +226,12 @@ class _Run:
         """
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
-        if self._repair.wrapped or self._repair.obstacles:
+        if self._updates.repair.wrapped or self._updates.repair.obstacles:
             raise InvalidRequest("the override needs a repair; run this command with --apply first")
-        self._plan = self._plan_without_new()
+        self._plan = self._leave_out_new(self._plan)
         storing.Objects(self._connection, self._plan, dict(self._args.label)).check()
         if not any(plan_removal(self._project, self._resolved, self._before.moves)):
-            steps = ["run this command with --apply"] if self._repair.findings else []
+            steps = ["run this command with --apply"] if self._updates.repair.findings else []
             return self._report("unchanged", [], steps)
         if not self._project.reads_override:
             raise InvalidRequest(
@@ -280,13 +266,8 @@ class _Run:
         report, as after an error or with `--quiet`.
         """
         copies = list_doubtful_copies(self._resolved, self._before.moves, self._args.harmless)
-        for finding in (*self._repair.findings, *copies):
+        for finding in (*self._updates.repair.findings, *copies):
             warn(finding)
-
-    def _add_restarts(self, adoption: Adoption) -> Adoption:
-        if not adoption.moves or not (adoption.restarts or self._args.restart_on_change):
-            return adoption
-        return restarts.with_restarts(adoption, mapping(self._resolved.configuration, "volumes"))
 
     def _add_networks(self, adoption: Adoption) -> Adoption:
         wanted = self._args.hook_network
@@ -294,11 +275,6 @@ class _Run:
         if not set(wanted) <= adoption.networks.keys():
             moved = ", ".join(move.service for move in adoption.moves) or "there is none"
             raise InvalidRequest(f"--hook-network takes a service with moved credentials: {moved}")
-        self._notes += [
-            f"{name}: it joins the network {HOOK_NETWORK}, which `small-cluster start` creates"
-            for name in adoption.networks
-            if name not in self._before.networks
-        ]
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
@@ -330,8 +306,8 @@ class _Run:
         """
         if self._plan.new:
             return render_override(self._plan.adoption)
-        text = self._renewal.override
-        return set_record(text, self._updated) if self._plan.merges else text
+        text = self._updates.override
+        return set_record(text, self._updates.adoption) if self._plan.merges else text
 
     def _list_rotations(self) -> list[Rotation]:
         return list(list_rotations(self._resolved.configuration, self._plan.adoption.moves))
@@ -363,8 +339,8 @@ class _Run:
             )
 
     def _list_steps_after_repair(self, later: NextSteps) -> list[str]:
-        steps = [self._describe_script_step()] if self._repair.unguarded else []
-        if self._repair.obstacles:
+        steps = [self._describe_script_step()] if self._updates.repair.unguarded else []
+        if self._updates.repair.obstacles:
             return [
                 *steps,
                 "correct what the notes name, and run this command again before a start",
@@ -422,38 +398,6 @@ class _Run:
             )
         return saved
 
-    def _merge_corrections(self, before: Corrections) -> Corrections:
-        """Combine this run's correction flags, such as `--exclude`, with the saved flags.
-
-        `before` has the flags that earlier runs saved. In a conflict, this run's flags win. Raises
-        InvalidRequest if a flag refers to a name that the project does not have.
-        """
-        args, configuration = self._args, self._resolved.configuration
-        known = {*self._resolved.inputs, *mapping(configuration, "services")}
-        for name, service in services_of(configuration).items():
-            keys = [*environment_of(service), *mapping(configuration, "secrets"), *WORD_FIELDS]
-            known.update(keys, (f"{name}.{key}" for key in (*keys, *self._resolved.inputs)))
-        names = dict(args.secret_name)
-        for flag, given in (
-            ("include", args.include),
-            ("exclude", args.exclude),
-            ("harmless", args.harmless),
-            ("secret-name", names),
-        ):
-            # The error gives the position and not the text: a mistyped command line may have a
-            # value in place of a name.
-            if wrong := [place for place, selector in enumerate(given, 1) if selector not in known]:
-                raise InvalidRequest(
-                    f"--{flag} number {wrong[0]} names nothing in this project; write NAME or "
-                    "SERVICE.NAME as in the compose file"
-                )
-        return Corrections(
-            tuple(sorted({*before.include, *args.include} - {*args.exclude})),
-            tuple(sorted({*before.exclude} - {*args.include} | {*args.exclude})),
-            before.names | names,
-            args.prefix or before.prefix,
-        )
-
     def _check_plan(self) -> storing.Objects | None:
         """Check that the plan can be carried out, without changing anything. Raises ClusterError.
 
@@ -486,12 +430,11 @@ class _Run:
             self._notes += [f"{old}: --apply merges it into {new}" for old, new in merges.items()]
         return objects
 
-    def _plan_without_new(self) -> Plan:
+    def _leave_out_new(self, plan: Plan) -> Plan:
         """Return a plan that reports the newly found credentials, but does not move them."""
-        plan = self._plan
         waiting = dict.fromkeys((credential.service, credential.key) for credential in plan.new)
         left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
-        return Plan(self._updated, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
+        return Plan(self._updates.adoption, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
     def _verify_copies(self, connection: Connection) -> list[Move]:
         """Check that the containers, a backup and the user's files have the same credentials.
@@ -546,9 +489,9 @@ class _Run:
         )
 
     def _list_later_steps(self) -> NextSteps:
-        steps = list_steps_to_start(self._project, self._renewal.rewritten)
+        steps = list_steps_to_start(self._project, self._updates.rewritten)
         if not any(plan_removal(self._project, self._resolved, self._plan.adoption.moves)):
-            return steps if self._plan.new or self._has_updates else NextSteps()
+            return steps if self._plan.new or self._updates.are_due else NextSteps()
         add_removal(steps, self._args, self._project)
         return steps
 
@@ -587,7 +530,7 @@ class _Run:
         originals = [original for of_service in self._originals.values() for original in of_service]
         return [
             *list_equal_secrets(adoption.moves, originals),
-            *merging.list_split_passwords(self._resolved, self._updated),
+            *merging.list_split_passwords(self._resolved, self._updates.adoption),
         ]
 
     def _report_unchanged(self) -> int:
@@ -615,7 +558,8 @@ class _Run:
         notes += list_guessed_words(resolved, plan.new)
         notes += self._list_splits()
         notes += list_chance_sharing(resolved, self._before.moves, originals)
-        notes += [*self._repair.findings, *self._repair.obstacles, *self._notes, *plan.warnings()]
+        repair = self._updates.repair
+        notes += [*repair.findings, *repair.obstacles, *self._notes, *plan.warnings()]
         report = Report(
             project=self._name,
             node=plan.adoption.node,
