@@ -135,7 +135,7 @@ class Containers(Processes):
     def __contains__(self, name: str) -> bool:
         return self.engine.pid(name) != 0
 
-    def start(self, name: str, command: Sequence[str]) -> Process:  # noqa: ARG002  # the file says how
+    def start(self, name: str, command: Sequence[str]) -> Process:  # the file says how
         """Start the container of the compose service called `name`, unless it is running.
 
         `command` is ignored, because the compose file defines what the container runs.
