@@ -100,9 +100,8 @@ def _create(args: Namespace) -> None:
         max_secrets=args.max_secrets,
         max_bytes=args.max_bytes,
         max_services=args.max_services,
-    )
-    if args.closed:  # sent only if given: a manager of 0.2.0 refuses the field
-        draft = api.ProjectDraft(name=draft.name, label=draft.label, closed=True).over(draft)
+        closed=args.closed or None,
+    ).without_defaults()
     project = connect(args).send(api.create_project(body=draft))
     print_result(args, project, f"project {args.name} created", name=project.get("name"))
 

@@ -12,34 +12,52 @@ PLACEHOLDER: Final = "moved-to-strongroom"
 
 _CREDENTIAL: Final = re.compile(
     r"(?:PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|APIKEY|AUTHKEY|REQUIREPASS|MASTERAUTH|CLI_AUTH"
-    r"|(?:^|_|DB)(?:PASS|PWD?)|_(?:KEY|SALT|PEPPER|CREDENTIALS))S?(?:_(?:BASE|HASH|[0-9]+))?$"
+    r"|(?:^|_|DB)(?:PASS|PWD?)"  # as a word of its own: DB_PASS or DBPW, but not BYPASS
+    r"|_(?:KEY|SALT|PEPPER|CREDENTIALS))"  # only after another word, as in API_KEY
+    r"S?(?:_(?:BASE|HASH|[0-9]+))?$"  # endings, as in SECRET_KEY_BASE or TOKEN_2
 )
 _NO_CREDENTIAL: Final = re.compile(
-    r"^PWD$|(?:PUBLIC|PUBLISHABLE|SITE|SORT|CACHE|ROUTING)_KEY|_TOKENS$"
+    r"^PWD$"  # the working directory
+    r"|(?:PUBLIC|PUBLISHABLE|SITE|SORT|CACHE|ROUTING)_KEY"  # keys that are not secret
+    r"|_TOKENS$"  # a count, as in MAX_TOKENS
 )
 _SETTING: Final = re.compile(
-    r"(?i:true|false|yes|no|on|off|none|null|[01])|(?:file://|/run/|\./)\S*|(?:/[a-z0-9_.-]+){2,}"
+    r"(?i:true|false|yes|no|on|off|none|null|[01])"
+    r"|(?:file://|/run/|\./)\S*"  # a path, known by its beginning
+    r"|(?:/[a-z0-9_.-]+){2,}"  # a path in lower case, unlike base64 that begins with a slash
 )
 """Matches booleans and paths, which are never credentials, whatever the variable's name."""
-_URL_PASSWORD: Final = re.compile(r"://[^\s:/@]*:([^\s/]+)@")
+_URL_PASSWORD: Final = re.compile(r"://[^\s:/@]*:([^\s/]+)@")  # ://user:password@
 _KEY_VALUE: Final = re.compile(
-    r"""(?<![\w.-])([\w.-]++)(?:=|(?<=requirepass)\s+)(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""
+    r"(?<![\w.-])([\w.-]++)"  # a whole name
+    r"(?:=|(?<=requirepass)\s+)"  # Redis has a blank in place of the equals sign
+    r"""(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""  # the value, in either quotes or in none
 )
 _BEFORE_VALUE: Final = re.compile(
-    r"""(?:(?:pass|pw|secret|token|key|auth)\w{0,20}["']?(?:\s*[:=,]\s*|\s+)|(?:^|[\s"'])-(?-i:[apP])
-        ["',\s]*|://[^\s:/@]*:|:-)["']?\Z""",
-    re.IGNORECASE | re.VERBOSE,
+    r"""(?:(?:pass|pw|secret|token|key|auth)\w{0,20}["']?(?:\s*[:=,]\s*|\s+)"""  # password=
+    r"""|(?:^|[\s"'])-(?-i:[apP])["',\s]*"""  # a flag, as in `mysql -p` or `redis-cli -a`
+    r"|://[^\s:/@]*:"  # a URL's user
+    r"|:-)"  # a variable's default, as in ${NAME:-value}
+    r"""["']?\Z""",
+    re.IGNORECASE,
 )
 _SUSPECT_NAME: Final = re.compile(
-    r"(?i)(?:^|_)(?:KEYS?|SALT|PEPPER|AUTH|SEED|PIN|PSK|LICEN[CS]E|CREDENTIALS?)$"
-    r"|(?:MASTER|PRIVATE|SECRET|ACCESS)KEY$|(?:PASSWORD|SECRET|SECRET_KEY)_[A-Z]+$"
+    r"(?i)(?:^|_)(?:KEYS?|SALT|PEPPER|AUTH|SEED|PIN|PSK|LICEN[CS]E|CREDENTIALS?)$"  # the last word
+    r"|(?:MASTER|PRIVATE|SECRET|ACCESS)KEY$"  # written as one word
+    r"|(?:PASSWORD|SECRET|SECRET_KEY)_[A-Z]+$"  # followed by a word, as in PASSWORD_ADMIN
 )
 _SETTING_NAME: Final = re.compile(r"(?i)_(?:FILE|PATH|DIR|URL|NAME|TYPE|LENGTH|TTL|TIMEOUT)$")
+"""Matches names that say something about a credential, such as PASSWORD_LENGTH."""
 _SUSPECT_TEXT: Final = re.compile(
-    r"PRIVATE KEY-----|\$(?:2[aby]|apr1|argon2\w*|[56])\$|\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-"
+    r"PRIVATE KEY-----"  # a PEM key
+    r"|\$(?:2[aby]|apr1|argon2\w*|[56])\$"  # a password hash, such as bcrypt's $2b$
+    r"|\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-"  # a UUID
 )
-_LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
-_CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
+_LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")  # long enough to be a generated value
+_CHANGE_OF_CLASS: Final = re.compile(
+    r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])"  # between a digit and a letter
+    r"|[a-z](?=[A-Z].?[A-Z])"  # to capitals that are too close together for camelCase
+)
 _RANDOM_CHANGES: Final = 3
 """The number of switches between character types that makes a long word look random.
 

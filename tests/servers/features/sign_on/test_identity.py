@@ -32,9 +32,9 @@ async def test_emails_that_map_to_the_same_name_get_separate_operator_accounts(c
     assert "example.org" not in names
     assert [await log_in_as(cluster, email, email) for email in emails] == names
     assert await cluster.change_issuer() == []
-    assert [await log_in_as(cluster, f"new {email}", email) for email in emails[::-1]] == names[
-        ::-1
-    ]
+    # In reverse, so that the order of the logins cannot decide the names.
+    for email, name in zip(reversed(emails), reversed(names), strict=True):
+        assert await log_in_as(cluster, f"new {email}", email) == name
     assert cluster.get_operator(names[0]).person == Person(
         cluster.provider.issuer, f"new {emails[0]}"
     )

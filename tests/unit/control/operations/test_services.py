@@ -209,6 +209,8 @@ async def test_rotations_keep_a_secret_version_that_a_service_needs_for_rollback
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
     await lab.run_rounds(lab.duty())
     await lab.services.rollback(lab.context(), "web")
+    (reference,) = lab.view.service_by_name("web").record.spec.references
+    assert reference.version == 1
 
 
 async def test_service_rollback_is_refused_if_it_needs_a_secret_that_no_longer_exists(
