@@ -113,13 +113,15 @@ def parse_node_id(credential: Credential) -> str:
     return uri.rpartition("/")[2]
 
 
-def wait_until(holds: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
+def wait_until(
+    holds: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S, *, max_pause_s: float = 0.25
+) -> T:
     """Poll `holds` and return its first truthy result; on timeout, fail with the text `what`.
 
     The interval grows, because most polls are requests that slow down the cluster.
     """
     deadline = time.monotonic() + timeout_s
-    pause_s = 0.02
+    pause_s = min(0.02, max_pause_s)
     while True:
         with contextlib.suppress(ClusterError, OSError):
             if found := holds():
@@ -127,7 +129,7 @@ def wait_until(holds: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) 
         if time.monotonic() > deadline:
             raise AssertionError(f"not true after {timeout_s:.0f} s: {what}")
         time.sleep(pause_s)
-        pause_s = min(1.5 * pause_s, 0.25)
+        pause_s = min(1.5 * pause_s, max_pause_s)
 
 
 class Process:

@@ -16,6 +16,7 @@ from strongroom.cluster.api.peer import ConnectionRegistry, peer_protocols
 from strongroom.cluster.api.refused import Refused
 from strongroom.cluster.host.system import Clock
 from tests.harness.components.authority import TRUST_DOMAIN
+from tests.harness.polling import poll_until
 
 T = TypeVar("T")
 Scope = dict[str, Any]
@@ -56,13 +57,7 @@ class RunningListener:
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Poll `condition` on the listener's event loop until it is true."""
-
-        async def run() -> None:
-            async with asyncio.timeout(30):
-                while not condition():  # noqa: ASYNC110  # nothing signals it
-                    await asyncio.sleep(0.01)
-
-        asyncio.run_coroutine_threadsafe(run(), self._loop).result(40)
+        asyncio.run_coroutine_threadsafe(poll_until(condition), self._loop).result(70)
 
 
 @contextlib.contextmanager

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 POLL_S = 0.001
+TIMEOUT_S = 60.0
 STOPPED = frozenset("TtDZX")
 """The thread states in /proc that count as stopped. A thread in D stops when its call returns."""
 
@@ -20,7 +21,9 @@ def freeze_process(pid: int) -> None:
         ProcessLookupError: there is no such process.
     """
     os.kill(pid, signal.SIGSTOP)
+    deadline_s = time.monotonic() + TIMEOUT_S  # `wait_until` is in a module that imports this one
     while not all(state in STOPPED for state in _read_thread_states(pid)):
+        assert time.monotonic() < deadline_s, f"process {pid} does not stop"
         time.sleep(POLL_S)
 
 

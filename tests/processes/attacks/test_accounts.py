@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.components.running_agent import poll_until
+from tests.harness.polling import poll_until
 from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
 from tests.servers.agent.programs.services import (
     assign_services,

@@ -13,10 +13,11 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, ServiceAssignment, VersionKey
 from tests.harness.clusters.running import Credential, RunningCluster, running_cluster
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import NODE_ID, build_service_assignment, make_version_value
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.harness.security.attacker import RawSession, build_hello
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-32")]

@@ -1,7 +1,6 @@
 """Test real managers: joining under load, failover, and crashes of all managers or during
 `init`."""
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -139,8 +138,8 @@ def test_init_interrupted_by_a_manager_crash_can_be_retried(engine: str) -> None
         init = shell.start(*words, str(interrupted))
         try:
             mark = manager.base / "data" / "founding"
-            while init.running and not mark.exists():
-                time.sleep(0.001)  # the marker exists only briefly
+            # The marker exists only briefly.
+            wait_until(lambda: mark.exists() or not init.running, "a marker", max_pause_s=0.001)
             manager.kill()
             init.wait()
         finally:

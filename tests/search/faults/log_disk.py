@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from strongroom.agent.host import linux
-from tests.harness.clusters.running import Process
+from tests.harness.clusters.running import Process, wait_until
 from tests.harness.host.frozen import freeze_process
 from tests.search.faults.cluster import FaultManager
 from tests.search.faults.disks import LoopDisk
@@ -129,8 +129,7 @@ def detach_disk(nemesis: "Nemesis") -> Iterator[str]:
     struck.wanted = False
     engines = struck.children() if struck.running else []
     struck.kill()
-    while any(map(_is_running, engines)):
-        time.sleep(POLL_S)
+    wait_until(lambda: not any(map(_is_running, engines)), "etcd has ended", max_pause_s=POLL_S)
     begun = list(get_wal_directory(struck).glob("*.wal"))
     assert not begun, f"{struck.name}'s engine began anew where its disk had been"
     for left in struck.disk.mount_point.iterdir():
@@ -152,9 +151,7 @@ def engine_stopped(manager: FaultManager) -> Iterator[None]:
         for child in children:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
-        for child in children:
-            while _is_running(child):
-                time.sleep(POLL_S)
+        wait_until(lambda: not any(map(_is_running, children)), "no etcd", max_pause_s=POLL_S)
         yield
     finally:
         if pid:

@@ -15,9 +15,10 @@ from strongroom.agent.session.client import Closed, Connected, ManagerConnection
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.polling import poll_until
 
 
 def build_clock_ahead(hours):

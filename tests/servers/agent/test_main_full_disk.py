@@ -15,11 +15,12 @@ from strongroom.agent.session.pending_writes import RETRY_S
 from strongroom.agent.workload.call import call
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import mount_filesystem, reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 
 pytestmark = pytest.mark.needs_root
 

@@ -14,11 +14,12 @@ from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.host.system import Clock
 from tests.harness.components.node import start_agent_command, wait_for_exit
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import mount_filesystem, reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root

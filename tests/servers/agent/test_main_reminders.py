@@ -18,10 +18,11 @@ from strongroom.agent.features.volume_plugin import plugin
 from strongroom.agent.main import TICK_S
 from strongroom.agent.programs.restart import QUIET_S
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.mounted_volumes import mount_volume
 
 pytestmark = pytest.mark.needs_root

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.harness.clusters.running import wait_until
 from tests.search.simulation.stage import new_stage
 
 ROTATE = "secret rotate cache --generate"
@@ -132,8 +133,7 @@ def test_rotation_waits_for_crashed_applications_to_start_again(stage, replicas,
     assert "shop does not run" in str(stage.call("GET", "/v1/status")["findings"])
     for program in replicas:
         program.restart_s = 15  # so that the rotation finds no `exec`
-    while any(program.password for program in replicas):
-        time.sleep(1)
+    wait_until(lambda: not any(program.password for program in replicas), "all have crashed")
     for program in replicas:
         program.crashes_with = lambda _password: not works
     assert stage.run(ROTATE).code == (0 if works else 6)

@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.api import (
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import Use
+from tests.harness.polling import poll_until
 from tests.harness.simulation.cluster import MANAGERS, NODES, simulate
 
 DB, KEY = ReferenceDraft(source="db"), ReferenceDraft(source="key")
@@ -49,8 +50,7 @@ class Web:
 
     async def fail_over(self, home_use, other_use):
         await self.cluster.stop_agent(self.home)
-        while len(self.read_files()) < 2:  # noqa: ASYNC110  # files send no event
-            await asyncio.sleep(1)
+        await poll_until(lambda: len(self.read_files()) >= 2, pause_s=1)
         (self.other,) = self.read_files().keys() - {self.home}
         self.cluster.uses = {(self.home, "web"): home_use, (self.other, "web"): other_use}
 

@@ -13,8 +13,9 @@ from strongroom.agent.main import Agent
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest
-from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.components.running_agent import run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -11,6 +11,7 @@ from strongroom.cluster.api.listener import AcceptLoop, HandshakeLimits, address
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
+from tests.harness.polling import poll_until
 
 pytestmark = pytest.mark.threat("T-46")
 
@@ -91,12 +92,6 @@ async def is_closed_by_server(reader: asyncio.StreamReader) -> bool:
         return False
 
 
-async def wait_until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110  # nothing signals it
-            await asyncio.sleep(0.01)
-
-
 async def test_address_at_its_handshake_limit_is_refused_but_others_are_served() -> None:
     async with run_accept_loop(HandshakeLimits(per_address=3, together=100)) as (
         loop,
@@ -148,18 +143,18 @@ async def test_finished_handshakes_do_not_count_against_the_limit() -> None:
         _OPEN_WRITERS.append(writer)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
         await garbage.read()
-        await wait_until(lambda: loop._together == 0)
+        await poll_until(lambda: loop._together == 0)
         assert loop._unfinished == {}
 
 
 async def test_closing_the_accept_loop_closes_its_socket_and_pending_handshakes() -> None:
     async with run_accept_loop(HandshakeLimits()) as (loop, port, _authority):
         reader = await connect_silently(port, "127.0.0.2")
-        await wait_until(lambda: loop._together == 1)
+        await poll_until(lambda: loop._together == 1)
         loop.close()
         await loop.wait_closed()
         assert await is_closed_by_server(reader)
-        await wait_until(lambda: loop._together == 0)
+        await poll_until(lambda: loop._together == 0)
         assert loop._bound.fileno() == -1
 
 

@@ -17,6 +17,7 @@ from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.harness.components.stores import StoreFixture
+from tests.harness.polling import poll_until
 from tests.unit.control.lab import build_service_draft
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
 
@@ -141,3 +142,12 @@ async def receive_changed_service(agent):
     await agent.acknowledge(delta)
     (service,) = delta.changed
     return service
+
+
+async def wait_for_commit(engine, *, after: int) -> None:
+    """Wait until the engine has a revision beyond `after`, even if no view has seen it."""
+
+    async def has_committed() -> bool:
+        return await engine.barrier() != after
+
+    await poll_until(has_committed)

@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.wire import ENGINE_REPORTS, BlockedContainer, EngineReport, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.running_agent import poll_until
+from tests.harness.polling import poll_until
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import DispatchLab
 

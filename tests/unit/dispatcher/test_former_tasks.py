@@ -17,7 +17,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.components.running_agent import poll_until
+from tests.harness.polling import poll_until
 from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.held_files import fail_over_tasks, get_nodes_with_tasks
 from tests.unit.dispatcher.lab import build_hello

@@ -20,6 +20,7 @@ from tests.unit.dispatcher.deliveries import (
     get_task_status,
     place_and_issue,
     run_lagging_manager,
+    wait_for_commit,
 )
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
@@ -276,8 +277,7 @@ async def test_concurrent_eviction_does_not_block_delivery_receipts_of_other_nod
     before = await engine.barrier()
     engine.flowing.clear()
     evicting = asyncio.create_task(lab.evict(nodes[0]))
-    while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision
-        await asyncio.sleep(0.01)
+    await wait_for_commit(engine, after=before)
     requests = (
         lab.receipts.ensure(node_id, assignments.values())
         for node_id, assignments in zip(nodes, found, strict=True)

@@ -26,6 +26,7 @@ from tests.unit.dispatcher.deliveries import (
     get_assignments,
     hooked_engine,
     hooked_lab,
+    wait_for_commit,
 )
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
 
@@ -122,8 +123,7 @@ async def commit_unseen(
     """
     before = await engine.barrier()
     changing = asyncio.create_task(change)
-    while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision
-        await asyncio.sleep(0.01)
+    await wait_for_commit(engine, after=before)
     return changing
 
 

@@ -14,9 +14,10 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.components.running_agent import run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.polling import poll_until
 from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
 from tests.servers.agent.programs.services import (
     config,

@@ -15,11 +15,11 @@ from strongroom.agent.workload import call
 from strongroom.cluster.pki.join_token import JoinToken
 from tests.harness.clusters.command_line import CommandResult
 from tests.harness.components.node import start_agent_command, wait_for_exit
-from tests.harness.components.running_agent import poll_until
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 
 pytestmark = pytest.mark.needs_root
 

@@ -20,7 +20,7 @@ from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from tests.harness.components.node import start_agent_command, wait_for_exit
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
@@ -30,6 +30,7 @@ from tests.harness.host.mounts import (
     reachable_directory,
     unmount_afterwards,
 )
+from tests.harness.polling import poll_until
 
 pytestmark = pytest.mark.needs_root
 
@@ -118,9 +119,11 @@ async def fetch_status(config: AgentConfig) -> bytes:
 
 async def wait_for_status(config: AgentConfig, predicate: Callable[[bytes], bool]) -> None:
     """Poll the agent's status until it satisfies the predicate."""
-    async with asyncio.timeout(30):
-        while not predicate(await fetch_status(config)):  # noqa: ASYNC110  # it must be polled
-            await asyncio.sleep(0.05)
+
+    async def holds() -> bool:
+        return predicate(await fetch_status(config))
+
+    await poll_until(holds)
 
 
 async def advance_until(clock: ManualClock, predicate: Callable[[], bool]) -> None:

@@ -15,11 +15,12 @@ from strongroom.agent.programs.commands.service_command import CommandScheduler
 from strongroom.agent.programs.confinement.privileges import MEMORY_BYTES
 from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, ServiceAssignment
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 
 RED, UID = "id-red", 61_002
 TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"
@@ -85,10 +86,7 @@ async def run_health_check(check: HealthCheck) -> tuple[bool, str]:
         checks.follow([build_red(check)])
         clock.advance(1.0)
         checks.begin_due()
-        reports: tuple[HealthReport, ...] = ()
-        async with asyncio.timeout(30):
-            while not (reports := checks.reports(1)):  # noqa: ASYNC110  # nothing signals it
-                await asyncio.sleep(0.01)
+        reports = await poll_until(lambda: checks.reports(1))
         checks.cancel()
     return get_verdict(reports[0])
 

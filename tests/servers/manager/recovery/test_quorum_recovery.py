@@ -44,6 +44,7 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import open_sqlite_store
 from tests.harness.network.ports import find_free_ports
+from tests.harness.polling import poll_until
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.two_managers import (
     YES,
@@ -144,12 +145,15 @@ async def _wait_until_refused(second: StartedEngine) -> str:
     """Wait until the etcd member `second` notices that its cluster was recovered without it. Return
     the error message with which it refuses to serve.
     """
-    while True:
+
+    async def fetch_refusal() -> str:
         try:
             await require_not_superseded(second)
         except PermissionDenied as error:
             return error.message
-        await asyncio.sleep(0.05)
+        return ""
+
+    return await poll_until(fetch_refusal, pause_s=0.05)
 
 
 async def test_quorum_recovery_is_refused_once_the_lost_etcd_member_is_back(two: TwoManagers):

@@ -9,7 +9,8 @@ from structlog.testing import capture_logs
 from strongroom.agent.features.spiffe.server import SvidFeed
 from strongroom.agent.host import bounded_log
 from strongroom.agent.host.bounded_log import MAX_LINES, BoundedLog
-from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.components.running_agent import run_agent
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import config, manager
 from tests.unit.agent.workload.open_connections import build_request, keep_alive, run_loop, sockets

@@ -18,11 +18,12 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 
 
 class TrustingManager(TlsPeer):

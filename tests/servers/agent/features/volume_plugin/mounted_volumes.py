@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.components.running_agent import enrol_agent, poll_until
+from tests.harness.components.running_agent import enrol_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 
 A_1, A_2 = b"value of a version 1", b"value of a version 2"

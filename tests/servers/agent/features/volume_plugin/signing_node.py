@@ -15,10 +15,11 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import signed_images
 from strongroom.cluster.protocol import wire
 from tests.harness.clients.signing import make_digest
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 
 UID = 61001

@@ -12,11 +12,12 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import blocked, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.host.system import Clock
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.engine_socket import FakeEngine, serve_fake_engine
 

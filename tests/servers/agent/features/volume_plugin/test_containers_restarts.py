@@ -21,7 +21,7 @@ from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTART_FAILED, RESTARTING, UNPROVEN
-from tests.harness.components.running_agent import poll_until
+from tests.harness.polling import poll_until
 
 VOLUME = Volume(name="shop_red", service="red", restart=True)
 

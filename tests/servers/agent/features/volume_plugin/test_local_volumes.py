@@ -9,8 +9,8 @@ import pytest
 from strongroom.agent.features.volume_plugin import blocked
 from strongroom.agent.features.volume_plugin.engine import Engine
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine_socket import serve_fake_engine
 
 OF_IMAGE = {"com.docker.compose.service": "web"}

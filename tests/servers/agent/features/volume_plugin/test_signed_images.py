@@ -17,7 +17,8 @@ from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
 from tests.harness.clients.signing import make_digest
 from tests.harness.components.node import PYTHON, start_agent_command, wait_for_exit
-from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.components.running_agent import run_agent
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (
     A_1,

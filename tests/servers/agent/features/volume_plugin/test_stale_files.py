@@ -15,10 +15,11 @@ from strongroom.agent.features.volume_plugin.stale_files import (
     describe_unread_files,
 )
 from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root

@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.workload.call import call as call_socket
-from tests.harness.components.running_agent import poll_until
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (  # noqa: F401  # fixtures
     A_1,

@@ -14,11 +14,12 @@ from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import file_lease, find_value, release_lease
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call, send
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,

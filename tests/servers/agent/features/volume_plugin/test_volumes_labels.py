@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.harness.components.node import start_agent_command, wait_for_exit
-from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.components.running_agent import run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.polling import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,

@@ -17,9 +17,9 @@ from strongroom.agent.programs.commands import fork_server
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from strongroom.cluster.protocol import dev_paths
 from tests.harness.components.node import Node, running_node
-from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
 from tests.harness.host.processes import list_children
+from tests.harness.polling import poll_until
 
 pytestmark = pytest.mark.needs_root
 

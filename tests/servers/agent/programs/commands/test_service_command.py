@@ -8,8 +8,8 @@ import pytest
 from strongroom.agent.programs.commands import service_command
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from tests.harness.components.node import running_node
-from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
+from tests.harness.polling import poll_until
 
 
 @pytest.mark.needs_root

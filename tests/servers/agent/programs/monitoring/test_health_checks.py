@@ -18,10 +18,11 @@ from strongroom.cluster.protocol.wire import (
     HealthReport,
     VersionKey,
 )
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.processes import find_sleeps, list_children
+from tests.harness.polling import poll_until
 from tests.servers.agent.programs.services import (
     RED,
     UID,

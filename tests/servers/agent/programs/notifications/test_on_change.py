@@ -13,11 +13,12 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.programs.notifications import on_change
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
 from tests.harness.components.node import wait_for_exit
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.harness.host.processes import find_sleeps
+from tests.harness.polling import poll_until
 from tests.servers.agent.programs.services import start_exec
 
 pytestmark = pytest.mark.needs_root

@@ -19,12 +19,13 @@ from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
-from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.harness.network.ports import find_free_ports
+from tests.harness.polling import poll_until
 
 RED, CANARY = "id-red", "canary-7f3a"
 EMPTY_STATE = AgentState(
