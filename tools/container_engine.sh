@@ -142,6 +142,7 @@ debian() { # name, suite, variant, packages: begin to make a Debian root as a ta
     roots[$1]=$cache/$1-$2-$(sha256sum <<<"${options[*]}" | cut -c1-12).tar
     [[ -z $(find "${roots[$1]}" -mtime "-$max_age_days" 2>/dev/null) ]] || return 0
     say "making a Debian $2 with $4"
+    # shellcheck disable=SC2046 # without a mirror, there must be no argument
     TMPDIR=$work start "${alone[@]}" --mount-proc \
         mmdebstrap --quiet "${options[@]}" --aptopt="Acquire::Check-Valid-Until \"$(check_valid_until)\"" \
         "$2" "$work/$1.tar" $(mirror)

@@ -48,7 +48,7 @@ _strongroom() {
         return
     fi
     word=${_strongroom_choices["$path $previous"]-${_strongroom_words[$path]}}
-    COMPREPLY=($(compgen -W "$word" -X "$hidden" -- "$current"))
+    mapfile -t COMPREPLY < <(compgen -W "$word" -X "$hidden" -- "$current")
 }
 complete -o default -F _strongroom strongroom strongroom-agent
 """

@@ -21,6 +21,7 @@ find_records() { echo "build/test-all/$(describe_subject 2>/dev/null | sha256sum
 narrowing=${PYTEST_ADDOPTS:-}
 . .ci/steps.sh
 keep_going=true
+# shellcheck disable=SC2048 # $known is a list of words
 for part in ${*:-$known}; do
     record=$(find_records)/$part
     if (($# == 0)) && read -r seconds tests 2>/dev/null <"$record"; then

@@ -146,7 +146,7 @@ add_python() {
 
 make_root
 carry_network_settings
-[[ -z ${WITH_PYTHON:-} ]] || temporary= add_python
+[[ -z ${WITH_PYTHON:-} ]] || temporary='' add_python
 [[ $account == root ]] || chroot "$root" useradd --create-home --user-group "$account"
 git clone --quiet --no-hardlinks "file://$PWD" "$root$home/$clone"
 [[ -z $temporary ]] || mkdir -p "$root$temporary"

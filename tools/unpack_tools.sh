@@ -2,12 +2,13 @@
 # Unpack the programs that the lab and the tests need into .tools, from this distribution's own packages:
 # etcd, unless a supported one is on PATH; libfaketime; OpenSSH's client, unless ssh-keygen is on PATH.
 #
-#   --etcd-only    nothing but etcd, for the lab, which also takes a version that is newer than the tested ones
-#   --pip-only     nothing but pip's wheel, for a Python without ensurepip
-#   --other-etcd   on Debian, also the etcd of other releases, for the tests of versions and upgrades
-#   --compose      on Debian, also docker compose 2, which slow tests compare .env files with
-#   --registry     on Debian, also a container registry, which cosign needs in the slow tests
-#   --prometheus   on Debian, also Prometheus, whose promtool judges the alerts
+#   --etcd-only         nothing but etcd, for the lab, which also takes a version that is newer than the tested ones
+#   --pip-only          nothing but pip's wheel, for a Python without ensurepip
+#   --shellcheck-only   nothing but ShellCheck, unless it is on PATH
+#   --other-etcd        on Debian, also the etcd of other releases, for the tests of versions and upgrades
+#   --compose           on Debian, also docker compose 2, which slow tests compare .env files with
+#   --registry          on Debian, also a container registry, which cosign needs in the slow tests
+#   --prometheus        on Debian, also Prometheus, whose promtool judges the alerts
 #
 # Nothing is installed: etcd's package would start an etcd that is open to every user, and installing needs root.
 # A program that cannot be had is reported with the command that installs it, and the script succeeds: the lab then
@@ -121,6 +122,13 @@ if has_flag --pip-only; then
     [[ $manager == apt ]] && unpack pip python3-pip-whl && exit
     report_missing "this Python lacks the module ensurepip" "$(advise_package python3-venv)"
     exit 1
+fi
+if has_flag --shellcheck-only; then
+    package=ShellCheck
+    [[ $manager != apt && $manager != pacman ]] || package=shellcheck
+    command -v shellcheck >/dev/null || unpack shellcheck "$package" ||
+        { report_missing "no ShellCheck: the shell scripts were not checked" "$(advise_package "$package")"; exit 1; }
+    exit
 fi
 provide_etcd
 if ! has_flag --etcd-only; then

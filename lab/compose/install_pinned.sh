@@ -30,7 +30,7 @@ install_locked() { # arguments of `pip install`
 
 install_into() { # directory, lock
     install_locked --target "$1" -r "$2"
-    rm -rf "$1/bin" # programs of dependencies, which nobody runs
+    rm -rf "${1:?}/bin" # programs of dependencies, which nobody runs
 }
 
 launcher() { # file, module, interpreter

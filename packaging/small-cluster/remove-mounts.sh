@@ -5,6 +5,7 @@
 # it is. But a running agent holds each of its mounts open, so all the others can go.
 #
 # Prints the mounts whose owner is not known.
+# shellcheck shell=sh
 set -eu
 
 directory=/run/strongroom-agent

@@ -3,6 +3,7 @@
 # `compose adopt` must see a project as your own compose does: with your docker, your shell's variables, and files in any
 # directory. `image sign` needs your docker, ssh-keygen and ssh-agent. No container has those, and the machine may have no
 # Python. So the image's Python is copied to your cache, with the libraries and the dynamic loader that it needs.
+# shellcheck shell=sh
 set -eu
 
 cache=${XDG_CACHE_HOME:-}

@@ -127,6 +127,7 @@ explain_uninstall() {
     [ -z "$plugin_volumes" ] ||
         say "a project that is only down can never start again if its compose files name one of those volumes; see docs/how-to/adopt.md#go-back-to-plain-compose"
     key=$(quoted "$(cat "$configuration_home/small-cluster-key-path" 2>/dev/null || echo FILE)")
+    # shellcheck disable=SC2088 # for the shell of the user who pastes it
     backup="~/strongroom-$(date +%Y%m%d-%H%M%S).backup"
     say "it may have the only copy of your passwords, and older backups lack later rotations. To take them with you, first run:"
     [ "$(in_manager strongroom status --admin-socket --quiet 2>/dev/null)" = serving ] || printf '  %s\n' "$self start --key $key"
