@@ -14,7 +14,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # A file of tests stays on one worker: its tests may share a cluster. The long ones come first.
 WORKERS ?= auto
 PARALLEL = -n $(WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
-# The tests to run unless ARGS names a path. With ARGS=-x alone, pytest would run the quick tier.
+# The tests to run unless ARGS names a path. With ARGS=-x alone, pytest would run the standalone tier.
 by_default = -o testpaths="$(1)"
 
 ifneq ($(shell [[ -f strongroom/cluster || -f tools/setup_venv.sh && ! -x tools/setup_venv.sh ]] && echo damaged),)
@@ -24,7 +24,7 @@ endif
 # Under sudo, each command gives what it wrote back to the user. This follows the check above, which needs a plain shell.
 SHELL := tools/keep_ownership.sh /bin/bash
 
-MAIN_TARGETS := lab five-ideas venv test format lint type docs test-all clean
+MAIN_TARGETS := lab five-ideas venv test test-standalone format lint type docs test-all clean
 
 .PHONY: help
 help: ## List the targets
@@ -65,10 +65,32 @@ five-ideas: ## Run docs/examples/five_ideas.py: the five ideas in one program, o
 	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.5.6 or later (or 3.4.22) on PATH" >&2; exit 1; }; \
 		$(PY) -u docs/examples/five_ideas.py "$$etcd"
 
-# The folder decides when a test runs: the quick tier is in pyproject.toml, the gate in .ci/run, the rest in tests/long.mk.
+# The folder decides when a test runs: the standalone tier is in pyproject.toml, the gate in .ci/run, the rest in
+# tests/long.mk. `make test` tests the managers and agents, and leaves out what is built around them.
+AROUND_THE_CORE := tests/rules $(patsubst %,tests/unit/%/,cli client features lab tools)
+CORE_TESTS := tests/main_job tests/simulated tests/property
+CORE_TESTS += $(filter-out $(AROUND_THE_CORE),$(sort $(wildcard tests/unit/[a-z]*/ tests/unit/test_*.py))) tests/vectors
+
+# These tests often wait, so one worker for each core would leave the cores idle.
+test test-rest test-standalone: WORKERS = $(shell echo $$((2 * $$(nproc))))
+
 .PHONY: test
-test: venv tools ## Run the quick tests, or with ARGS="PATH ..." any others; some need `make test-tools`
-	@$(PYTEST) -m "not long" $(or $(ARGS),$(PARALLEL))
+test: venv tools ## Run the main job and the core's tests, or with ARGS="PATH ..." any others; some need `make test-tools`
+	@$(PYTEST) -m "not long" $(call by_default,$(CORE_TESTS)) $(or $(ARGS),$(PARALLEL) -rfE --durations-min=30)
+ifeq ($(ARGS),)
+	@printf '%s\n' "" "Not run:" \
+		"  make test-rest      commands, client, features, lab, tools and docs" \
+		"  sudo .ci/run        also real servers, attacks, containers, the last release" \
+		"  sudo make test-all  also real applications, whole machines, random faults"
+endif
+
+.PHONY: test-rest
+test-rest: venv tools ## Run the standalone tests that `make test` leaves out
+	@$(PYTEST) -m "not long" $(call by_default,$(AROUND_THE_CORE)) $(PARALLEL) $(ARGS)
+
+.PHONY: test-standalone
+test-standalone: venv tools ## Run every test that needs no other server: those of `make test`, and the rest
+	@$(PYTEST) -m "not long" $(PARALLEL) $(ARGS)
 
 .PHONY: test-all
 test-all: ## Run the gate and the long parts below (PARTS="year releases" for some; needs root)
@@ -154,7 +176,7 @@ test-client: venv tools ## Generate a client from the OpenAPI file, and use it a
 	@build/fuzz-venv/bin/python -m tests.harness.release.generated_client
 
 .PHONY: coverage
-coverage: venv tools ## Run the quick tests and show which branches they miss
+coverage: venv tools ## Run the standalone tests and show which branches they miss
 	@$(PY) -m coverage run -m pytest -m "not long" $(ARGS)
 	@$(PY) -m coverage report
 
@@ -192,7 +214,7 @@ WITHOUT_ROOT += tests/unit/agent/features
 
 # Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.
 .PHONY: test-without-root
-test-without-root: ## In a minimal root, as an ordinary user with long paths: the lab and some quick tests
+test-without-root: ## In a minimal root, as an ordinary user with long paths: the lab and some standalone tests
 	@env -u CI SUITE=forky AS=user tools/test_fresh.sh \
 		"make lab && make test ARGS='$(WITHOUT_ROOT)'"
 
@@ -221,11 +243,12 @@ bench-release: venv tools ## Measure beside release 0.4.0, turn by turn (ARGS="-
 	@$(PY) -m bench.release.run $(ARGS)
 
 .PHONY: lint
-lint: venv ## Check style, spelling, layers and the generated docs
+lint: venv ## Check style, spelling, layers, shell scripts and the generated docs
 	@$(PY) -m ruff check .
 	@$(PY) -m ruff format --check .
 	@.venv/bin/codespell
 	@.venv/bin/lint-imports
+	@tools/lint_scripts.sh
 	@$(PY) tools/generate_docs.py --check
 
 .PHONY: lint-workflows
@@ -278,6 +301,10 @@ wheel: venv ## Build the wheel and the source archive into dist/
 .PHONY: lock
 lock: ## Resolve the dependencies again and write both locks (needs uv)
 	@tools/lock.sh $(ARGS)
+
+.PHONY: audit
+audit: ## Look for known vulnerabilities in the locked dependencies, with pip-audit (needs the network)
+	@tools/audit_locks.sh $(ARGS)
 
 .PHONY: clean
 clean: ## Remove everything that make made

@@ -6,13 +6,13 @@
 exec </dev/null
 export CI=true # a skipped test is a failure
 # On a busy machine a test of real processes can fail by its own fault. What fails runs once more; if it passes
-# then, pytest names it and shows the first failure. A run where many fail is not saved by that.
-# Repeatable tests never run again (MAY_RERUN in tests/conftest.py).
+# then, pytest shows the first failure, and the summary names it. A run where many fail is not saved by that.
+# The main job, security tests and repeatable tests never run again (see tests/conftest.py).
 reruns="--reruns 1 --max-suite-reruns 3 --rerun-show-tracebacks"
 export PYTEST_ADDOPTS="$reruns ${PYTEST_ADDOPTS:-}"
 
 keep_going=false
-passed=0 failed=0 results=()
+passed=0 failed=0 results=() rerun_tests=()
 declare -A command_of=() log_of=() start_of=() # of the running steps, by pid
 logs=$(mktemp -d)
 
@@ -37,6 +37,7 @@ add_result() { # outcome, seconds, command, tests that passed: a row of the clos
 
 record_step() { # pid, outcome
     add_result "$2" "$((SECONDS - start_of[$1]))" "${command_of[$1]}" "$(count_tests "${log_of[$1]}" passed)"
+    mapfile -t -O "${#rerun_tests[@]}" rerun_tests < <(grep -a '^RERUN ' "${log_of[$1]}" | sort -u)
     unset "command_of[$1]"
 }
 
@@ -94,7 +95,7 @@ end_run() {
     rm -r "$logs"
     ((status == 0 || failed > 0)) || failed=1 # interrupted
     printf '\n== %d s in all\n' "$SECONDS"
-    printf '%s\n' "${results[@]}" "$passed passed, $failed failed"
+    printf '%s\n' "${results[@]}" "${rerun_tests[@]}" "$passed passed, $failed failed"
     exit $((status ? status : failed > 0))
 }
 trap end_run EXIT

@@ -66,6 +66,7 @@ part-arm64: venv ## Under emulation of arm64: the installation from the lock, a 
 part-readme: ## `make lab` and `make test` in a minimal root: as root, as a user, and as root that may not mount
 	@env -u CI $(MAKE) test-fresh
 	@env -u CI AS=user $(MAKE) test-fresh
+	@env -u CI AS=user $(MAKE) test-fresh ARGS="make test-standalone"
 	@env -u CI AS=container $(MAKE) test-fresh
 
 # Searches. Each runs the tests of its judge, and then looks for faults with a fresh seed.

@@ -54,7 +54,7 @@ jobs:
           key: ubuntu-${{ hashFiles('requirements*.lock') }}
       # Without CI, as on a laptop: what needs root or a user namespace is skipped.
       - run: env -u CI make lab
-      - run: env -u CI make test
+      - run: env -u CI make test-standalone
 
   ubuntu-as-root:
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-# The parts of `make test-all` on one commit, one job each. `make lint-workflows` checks this file.
+# The parts of `make test-all` on one commit, one job each, and pip-audit. `make lint-workflows` checks this file.
 name: Nightly
 
 on:
@@ -14,6 +14,15 @@ defaults:
     shell: bash
 
 jobs:
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make audit
+
   part:
     name: ${{ matrix.part }} (Python ${{ matrix.python }})
     runs-on: ubuntu-24.04

@@ -147,6 +147,7 @@ def list_mounts(canaries: Canaries) -> tuple[Path, ...]:
     return tuple(agent.secrets for agent in canaries.cluster.agents)
 
 
+@pytest.mark.headline
 @pytest.mark.threat("T-01")
 def test_storage_engine_files_contain_no_plaintext_secret_value_or_name(canaries: Canaries) -> None:
     """The search covers the encrypted key file, and all files of the running storage engine."""
@@ -160,8 +161,19 @@ def test_storage_engine_files_contain_no_plaintext_secret_value_or_name(canaries
         assert sum(path.stat().st_size for path in data.rglob("*") if path.is_file()) > 10_000
 
 
+@pytest.mark.headline
+@pytest.mark.needs_root
+def test_service_reads_its_secret_from_a_tmpfs_of_its_own(canaries: Canaries) -> None:
+    mount = canaries.cluster.agents[0].mount(SERVICE)
+    assert (mount / NAME).read_bytes() == canaries.values[1]
+    assert (mount / NAME).stat().st_dev != mount.parent.stat().st_dev
+    argv = ["stat", "--file-system", "--format=%T", mount / NAME]
+    assert subprocess.check_output(argv, text=True) == "tmpfs\n"
+
+
+@pytest.mark.headline
 @pytest.mark.threat("T-18")
-def test_no_cluster_file_outside_the_service_mount_contains_a_secret(canaries: Canaries) -> None:
+def test_no_value_is_on_the_disk_of_a_manager_or_node(canaries: Canaries) -> None:
     base = canaries.cluster.base
     own = list_mounts(canaries)
     assert find_files_with(base, canaries.needles, excluded=own) == []

@@ -10,6 +10,7 @@ import pytest
 from tests.harness.clusters.running import running_cluster, wait_until
 
 
+@pytest.mark.headline
 def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
     with running_cluster(agents=1, needs_isolation=False) as cluster:
         (agent,) = cluster.agents
@@ -26,7 +27,8 @@ def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
         assert reference["version_mounted"] == 2
 
 
-def test_secret_files_remain_and_rotation_works_after_the_leader_is_killed() -> None:
+@pytest.mark.headline
+def test_three_managers_still_rotate_a_secret_after_their_leader_is_killed() -> None:
     with running_cluster(managers=3, engine="etcd", agents=2, needs_isolation=False) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_003, "credential", replicas=2)

@@ -5,6 +5,8 @@ For example, `cluster/store/view.py` is tested in `tests/unit/store/test_view.py
 """
 
 import re
+import subprocess
+import tomllib
 from pathlib import Path
 
 OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools"}
@@ -51,6 +53,22 @@ def test_every_test_folder_is_run_by_some_test_suite(root: Path) -> None:
         for folder in folders
         if named.isdisjoint(ancestor.as_posix() for ancestor in (folder, *folder.parents))
     } == set()
+
+
+def list_test_files(root: Path, paths: list[str]) -> list[Path]:
+    places = [root / path for path in paths]
+    found = (place.rglob("test_*.py") if place.is_dir() else [place] for place in places)
+    return sorted(file for files in found for file in files)
+
+
+def test_make_test_and_test_rest_together_run_each_standalone_test_once(root: Path) -> None:
+    """The gate runs these two targets, and plain `pytest` runs what pyproject.toml lists."""
+    argv = ["make", "--dry-run", "test", "test-rest", "ARGS="]
+    commands = subprocess.check_output(argv, cwd=root, text=True, stderr=subprocess.DEVNULL)
+    core, rest = re.findall(r'testpaths="(.*?)"', commands)
+    settings = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+    expected = list_test_files(root, settings["testpaths"])
+    assert list_test_files(root, [*core.split(), *rest.split()]) == expected
 
 
 def test_tests_marked_long_are_in_folders_that_the_long_test_suite_runs(root: Path) -> None:

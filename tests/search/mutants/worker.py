@@ -25,7 +25,10 @@ from typing import Final, NoReturn
 import hypothesis
 import pytest
 
-OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not long")
+OPTIONS: Final = (
+    *("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not long"),
+    "--timeout=0",  # the worker sets its own alarm, which must end the process
+)
 COLLECT_ONLY: Final = "--collect-only"
 """The pytest flag that makes a job run no test, and only preload imports for later jobs."""
 LARGEST_BYTES: Final = {resource.RLIMIT_DATA: 2 * 2**30, resource.RLIMIT_FSIZE: 2**28}

@@ -19,13 +19,14 @@ def run(tmp_path):
     shutil.copy(ROOT / "tools/test_all.sh", tmp_path / "tools")
     (tmp_path / "tests/long.mk").write_text("".join(f"{part}: ## a part\n" for part in PARTS))
     (tmp_path / "tools/install_test_packages.sh").touch(0o755)
-    (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/build\n")
+    (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/output\n/build\n")
 
     def run(command, recipes):
         """Run `command` with a fake Makefile, in which `recipes` maps targets to shell commands and
         all other targets succeed.
 
         Return the exit code, the last line of output, and the make targets that were started.
+        The whole output is in the file `output`.
         """
         (tmp_path / "begun").write_text("")
         rules = {"%": "true", **recipes}
@@ -38,6 +39,7 @@ def run(tmp_path):
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, timeout=120,
         )  # fmt: skip
         begun = (tmp_path / "begun").read_text().split()
+        (tmp_path / "output").write_text(done.stdout)
         return done.returncode, done.stdout.splitlines()[-1], begun
 
     return run
@@ -53,6 +55,14 @@ def test_last_output_line_gives_the_total_number_of_tests_in_all_ci_steps(run):
         "e2e": build_summary_recipe("5 passed, 1 xfailed"),
     }
     assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")
+
+
+def test_closing_summary_names_each_test_that_was_run_again(run, tmp_path):
+    reruns = ["RERUN tests/processes/a.py::test_one", "RERUN tests/processes/b.py::test_two[a b]"]
+    recipes = {"test-release": f"echo '{reruns[0]}'", "e2e": f"echo '{reruns[1]}'"}
+    assert run(".ci/run", recipes)[0] == 0
+    summary = (tmp_path / "output").read_text().rpartition("s in all\n")[2]
+    assert sorted(line for line in summary.splitlines() if "RERUN" in line) == reruns
 
 
 def test_failed_unit_test_is_reported_before_any_slow_suite_begins(run):

@@ -1,4 +1,4 @@
-"""Skipped tests fail in CI, only tests of real processes are retried, and SEED replays a run."""
+"""Skipped tests fail in CI, no breach is retried, SEED replays a run, and headlines are printed."""
 
 import contextlib
 import os
@@ -118,29 +118,63 @@ def test_failed_test_prints_its_random_seed(in_ci: tuple[int, str]) -> None:
     assert "replay with SEED=7" in in_ci[1]
 
 
-def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp_path: Path):
-    """Tests with real processes can fail through bad timing, but retrying a deterministic test
-    would hide a bug. This test runs pytest with CI's options on sample tests that fail only on
-    their first attempt.
-    """
+FAILS_ONCE = "runs = []\ndef test_it():\n    runs.append(1)\n    assert len(runs) > 1\n"
+
+
+def run_as_in_ci(root: Path, directory: Path, sources: dict[str, str]) -> str:
+    """Run sample test files, given by their paths below `tests`, with CI's options for reruns."""
     (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
-    repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")
-    expected = dict.fromkeys(repeatable, "FAILED") | {"processes": "PASSED"}
-    for suite in expected:
-        (tmp_path / "tests" / suite).mkdir(parents=True)
-        (tmp_path / "tests" / suite / f"test_{suite}.py").write_text(
-            "runs = []\ndef test_it():\n    runs.append(1)\n    assert len(runs) > 1\n"
-        )
-    output = subprocess.run(
+    for name, source in sources.items():
+        (directory / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / "tests" / name).write_text(source)
+    return subprocess.run(
         [sys.executable, "-P", "-m", "pytest", "-p", "tests.conftest", "-rA", "."],
-        cwd=tmp_path,
+        cwd=directory,
         env=os.environ | {"PYTHONPATH": str(root), "PYTEST_ADDOPTS": options},
         capture_output=True,
         text=True,
         check=False,
     ).stdout
+
+
+def test_ci_retries_a_failed_test_only_if_it_uses_real_processes(root: Path, tmp_path: Path):
+    """Tests with real processes can fail through bad timing, but retrying a deterministic test
+    would hide a bug. The main job is not retried either, because it searches for leaks.
+    """
+    repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")
+    expected = dict.fromkeys((*repeatable, "main_job"), "FAILED") | {"processes": "PASSED"}
+    sources = {f"{suite}/test_{suite}.py": FAILS_ONCE for suite in expected}
+    output = run_as_in_ci(root, tmp_path, sources)
     found = re.findall(r"^(PASSED|FAILED) tests/(\w+)/", output, re.MULTILINE)
     assert {suite: outcome for outcome, suite in found} == expected, output
+    # The gate's summary repeats these lines.
+    reruns = re.findall(r"^RERUN (.*)", output, re.MULTILINE)
+    assert reruns == ["tests/processes/test_processes.py::test_it"]
+
+
+def test_ci_never_retries_a_security_test(root: Path, tmp_path: Path):
+    sources = {
+        f"processes/test_{mark}.py": f"import pytest\npytestmark = pytest.mark.{mark}\n{FAILS_ONCE}"
+        for mark in ("threat", "control")
+    }
+    output = run_as_in_ci(root, tmp_path, sources)
+    found = re.findall(r"^(PASSED|FAILED|RERUN) tests/", output, re.MULTILINE)
+    assert found == ["FAILED", "FAILED"], output
+
+
+@pytest.mark.parametrize("options", ["", "-n 1"])
+def test_headline_is_printed_as_ok_only_if_its_test_passes(root: Path, tmp_path: Path, options):
+    (tmp_path / "test_claims.py").write_text(
+        "import pytest\npytestmark = pytest.mark.headline\n"
+        "@pytest.mark.parametrize('engine', ['etcd'])\ndef test_this_holds(engine): ...\n"
+        "def test_this_fails(): assert False\n"
+        "def test_this_is_skipped(): pytest.skip('needs root; use sudo')\n"
+    )
+    _, output = run_pytest(root, tmp_path, PYTEST_ADDOPTS=options)
+    assert re.findall(r"^(?:OK|NOT SHOWN) .*", output, re.MULTILINE) == [
+        "OK  this holds (etcd)",
+        "NOT SHOWN  this is skipped: needs root",
+    ]
 
 
 def test_every_module_that_the_test_harness_preloads_exists() -> None:

@@ -1,0 +1,1 @@
+"""Plugins for pytest, which tests/conftest.py registers."""
