@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 
 import pytest
 
@@ -48,18 +49,22 @@ def test_working_value_is_kept_until_a_container_without_a_restart_policy_runs_a
     assert not machine.state(name)["Running"]
 
     machine.ok(f"strongroom secret rollback {name}")
-    assert list_finding_levels(machine, name) == {"weak"}
+    findings = fetch_findings(machine, name)
+    assert findings.keys() == {"program_not_run", "notification_failed"}
+    assert findings["program_not_run"]["level"] == "weak"
 
-    machine.ok(f"docker start {name}")
-    wait_until(lambda: not list_finding_levels(machine, name), "the container has run for a while")
+    # The other finding is the volume's, which names the container until it runs.
+    (advice,) = re.findall(r"`(docker start \w+)`", findings["notification_failed"]["why"])
+    machine.ok(advice)
+    wait_until(lambda: not fetch_findings(machine, name), "the container has run for a while")
     assert machine.ok(f"docker logs {name}").split() == ["first", "bad", "first"]
     machine.ok(f"docker rm -f {name}")
 
 
-def list_finding_levels(machine, name):
-    """Return the levels of what `status` reports about the service or secret `name`."""
+def fetch_findings(machine, name):
+    """Return what `status` reports about the service or secret `name`, by code."""
     return {
-        finding["level"]
+        finding["code"]: finding
         for finding in json.loads(machine.ok("strongroom status --format json"))["findings"]
         if any(named["name"] == name for named in finding["objects"])
     }
