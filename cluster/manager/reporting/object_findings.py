@@ -437,10 +437,10 @@ def _with_undo(
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects
     suspect = outcomes.find_suspect(view, service)
-    undo = undo_advice.propose_undo(view, suspect) if suspect else None
-    if suspect and not undo and finding["code"] == Code.PROGRAM_OUTDATED:
-        undo = undo_advice.propose_new_value(view, suspect)
-    if suspect is None or undo is None:
+    if suspect is None:
+        return finding
+    undo = undo_advice.propose_undo(view, suspect) or undo_advice.propose_new_value(view, suspect)
+    if undo is None:
         return finding
     # A finished change has put its files in place. A later error, such as an expired certificate,
     # has another cause.

@@ -56,6 +56,8 @@ class Judge:
         self._error = ""
         self._findings = stage.list_findings()
         self._is_stop_unnoticed = False
+        self._was_replaced_unnoticed = False
+        """Whether a value was replaced while nobody knew that the only program was stopped."""
 
     def play(self) -> None:
         assert self._all_work()
@@ -168,6 +170,7 @@ class Judge:
         is_replaced = self._stage.read_files()[0] not in self._last_working.get(0, ())
         if self._is_stop_unnoticed and is_replaced:
             self._last_working.clear()
+            self._was_replaced_unnoticed = True
 
     def _all_work(self) -> bool:
         return all(map(self._stage.works_with, self._stage.ask_programs()))
@@ -219,6 +222,8 @@ class Judge:
             self._fail(Claim.BOUNDED, f"{self._name(old)} are valid")
 
     def _judge_advice(self) -> None:
+        if self._was_replaced_unnoticed and not self._reports("program_outdated"):
+            return  # the program has failed at its first start, which no change caused
         # The rollback lets a queued rotation start, which may break the program once more.
         for _ in range(2 if self._reports("rotation_queued") else 1):
             if self._all_work():

@@ -54,7 +54,7 @@ def test_working_value_is_kept_until_a_container_without_a_restart_policy_runs_a
     assert findings["program_not_run"]["level"] == "weak"
 
     # The other finding is the volume's, which names the container until it runs.
-    (advice,) = re.findall(r"`(docker start \w+)`", findings["notification_failed"]["why"])
+    (advice,) = re.findall(r"docker start \w+", findings["notification_failed"]["why"])
     machine.ok(advice)
     wait_until(lambda: not fetch_findings(machine, name), "the container has run for a while")
     assert machine.ok(f"docker logs {name}").split() == ["first", "bad", "first"]

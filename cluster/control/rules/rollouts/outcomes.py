@@ -121,7 +121,7 @@ def find_failure_start(view: View, rollout: RolloutRecord) -> float | None:
     if secret is None or (good := last_good.find_last_good(view, secret.record)).failed is None:
         return None
     old = versions.find(secret.record, good.number)
-    left_at = versions.find_overlap_start(secret.record, old) if old is not None else None
+    left_at = versions.find_replacement_time(secret.record, old) if old is not None else None
     return (left_at or rollout.started_at) if good.failed.id == rollout.id else None
 
 

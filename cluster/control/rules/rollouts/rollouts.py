@@ -476,8 +476,9 @@ def create_for_rotation(
         followers = Ownership(view).foreign(after, (task.service_id for task, _ in tasks))
     policy = policy_for((spec for task, spec in tasks if task.service_id not in followers), change)
     # A version that has leaked or is gone must not become one that tasks get or roll back to.
+    # Without a policy it cannot, and naming it keeps a failed version from passing for a good one.
     is_unfit = failed is not None and not is_protected and good != version
-    if is_unfit and (change.at_once or (policy and not _find_holding_rollout(view, secret_id))):
+    if is_unfit and policy and not _find_holding_rollout(view, secret_id):
         good = left
     now_s = after.updated_at
     released_at = None if policy is not None else now_s

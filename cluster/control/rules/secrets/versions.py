@@ -309,6 +309,13 @@ def find_overlap_start(
     """
     if version.retire_at == secret.updated_at:  # a rollback, which creates no version
         return version.retire_at
+    return find_replacement_time(secret, version)
+
+
+def find_replacement_time(
+    secret: secrets.SecretRecord, version: secrets.SecretVersion
+) -> float | None:
+    """Return when the first newer version that was primary after `version` was created, if any."""
     for later in secret.versions:
         was_primary_later = later is secret.primary or later.left_turn > version.left_turn
         if later.number > version.number and was_primary_later:
