@@ -2,7 +2,8 @@
 
 A deployment script has several steps, and stops at the first that fails. If every step failed for a
 crashed program, the step with the correction would never run. So one change gets the blame: the
-first whose rollout the failure has paused, or else the last that changed the task's files.
+first whose rollout the failure has paused, an update that crashed before that one, or else the last
+that changed the task's files.
 
 Source: docs/design/internals.md#watching-a-restart.
 """
@@ -31,6 +32,7 @@ class Blame:
         self._attached = {file.source for flag in adding for file in flags.get(flag) or ()}
         self._may_detach = any(map(flags.get, ("secret", "config", "secret_rm", "config_rm")))
         self._is_update = "secret_add" in flags
+        self._imports_into = flags.get("service")
 
     def is_own(self, name: str, task: Task, imported: Collection[str]) -> bool:
         """Return whether the command is to blame if a task of the service `name` fails.
@@ -51,11 +53,12 @@ class Blame:
         if first is None and is_rotated:
             return not newest.isdisjoint(imported)
         if added:
-            return not added.isdisjoint({*imported, *self._attached})
+            attached = imported if name == self._imports_into else self._attached
+            return not added.isdisjoint(attached)
         if has_removed:
             return self._may_detach
         # The last update changed no file, and what earlier updates changed is no longer known.
-        return self._is_update or not newest.isdisjoint(imported)
+        return self._is_update or (first is None and not newest.isdisjoint(imported))
 
     def find_first_failure(self, name: str, task: Task) -> Rollout | None:
         """Return the first rollout that a task's present failure has paused, if any.
@@ -73,6 +76,9 @@ class Blame:
                 break  # the task passed this rollout, so older failures are over
             if state == "failed" and _identify(rollout) in paused:
                 first = rollout
+        if first is not None and self._fetch_earlier_cause(first) == "service":
+            # An update without a policy has ended before its crash, but the managers know of it.
+            return next((rollout for rollout in changes if rollout["what"] == "service"), first)
         return first
 
     def is_corrected(self, name: str, task: Task, paused: Rollout) -> bool:
@@ -90,6 +96,13 @@ class Blame:
     def _was_rotated(self, secrets: set[str], *, since: str) -> bool:
         later = (rollout for rollout in self._rollouts if rollout["started_at"] > since)
         return any(rollout["what"] == "rotate" and rollout["name"] in secrets for rollout in later)
+
+    def _fetch_earlier_cause(self, rollout: Rollout) -> str:
+        # A superseded rollout is not paused, so ask for the one that continues it.
+        same = (other for other in self._rollouts if _identify(other) == _identify(rollout))
+        with suppress(NotFound):
+            return self._fetch_progress(next(same)["id"]).get("earlier_cause", "")
+        return ""
 
     def _fetch_state(self, rollout: Rollout, name: str, task: Task) -> str:
         with suppress(NotFound):

@@ -301,7 +301,7 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
     Resuming usually comes first. But if a service has failed and a rollback is safe, the rollback
     comes first, because a resumed rollout would just pause again.
     """
-    is_innocent = outcomes.has_earlier_cause(view, rollout)
+    is_innocent = outcomes.find_earlier_cause(view, rollout) is not None
     if rollout.policy is None:  # it continues by itself once its programs run
         version = None if is_innocent else outcomes.find_rollback_version(view, rollout)
         back = ("secret", "rollback", rollout.name, "--to", str(version))

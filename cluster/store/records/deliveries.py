@@ -287,6 +287,10 @@ class TargetState(StrEnum):
     """The task was removed during the rollout, or the change no longer affects the task."""
 
 
+FAILED_EARLIER: Final = 0
+"""A value of `RolloutTarget.before`, which is no version's number."""
+
+
 class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """A task that a rollout must update."""
 
@@ -303,7 +307,8 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     If None, the default in the `RolloutRecord` applies (`before_version`, `before_spec_number`).
 
     In a secret's rollout, it is also set while the task has yet to be seen working with the new
-    version. See `control.rules.rollouts.proofs`.
+    version. See `control.rules.rollouts.proofs`. Without an update policy, it is then
+    `FAILED_EARLIER` if the task was failing before its secret changed.
     """
     healthy_since: float | None = None
     """When the task became healthy after it got the change; None if it is not healthy.

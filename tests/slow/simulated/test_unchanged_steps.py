@@ -4,6 +4,7 @@ A script under `set -e` must get past its unchanged steps to reach the one with 
 """
 
 import itertools
+import json
 import time
 
 import pytest
@@ -72,6 +73,7 @@ def test_only_the_step_that_crashed_the_program_fails_again(prepare, good, bad, 
         ("rotates", "adds", "unchecked"),
         ("rotates", "adds", "command"),
         ("adds", "rotates", "process"),
+        ("adds", "rotates", "unchecked"),
     ],
 )
 def test_step_that_was_stored_after_the_crash_only_warns_when_repeated(prepare, bad, good, check):
@@ -80,6 +82,41 @@ def test_step_that_was_stored_after_the_crash_only_warns_when_repeated(prepare, 
     crash_with(trial, STEPS[good])
     assert_only_warns(trial, STEPS[good])
     assert trial.run(STEPS[bad]).code == 6
+
+
+def test_status_advises_undoing_an_update_that_crashed_before_a_rotation(prepare):
+    trial = deploy(prepare, "unchecked")
+    crash_with(trial, STEPS["adds"])
+    for _ in range(2):
+        done = trial.run("secret rotate web-v new")
+        assert done.code == 6
+        assert "secret rollback" not in done.stderr
+    findings = json.loads(trial.run("status --format json").stdout)["findings"]
+    commands = {fix["command"] for finding in findings for fix in finding.get("fixes", ())}
+    assert {line for line in commands if "rollback" in line} == {"strongroom service rollback web"}
+
+
+def test_rotation_after_the_repair_of_an_update_is_blamed_for_its_own_crash(prepare):
+    trial = deploy(prepare, "unchecked")
+    crash_with(trial, STEPS["adds"])
+    crash_with(trial, "secret rotate spare old")
+    trial.program.crashes_with = lambda _value: False
+    trial.run_ok("service rollback web")
+    crash_with(trial, STEPS["rotates"])
+    assert trial.run(STEPS["rotates"]).code == 6
+
+
+def test_import_without_a_service_only_warns_of_the_update_that_attached_its_secret(prepare):
+    trial = deploy(prepare, "unchecked")
+    line = "secret import values.env --rotate --keep-names --timeout 2m"
+    values = trial.shell.home / "values.env"
+    for value in ("first", "second"):
+        values.write_text(f"spare={value}\ntoken=first\n")
+        trial.run_ok(line)
+    update = "service update web --secret-add token --config-add extra"
+    crash_with(trial, update)
+    trial.run_ok(line)
+    assert trial.run(update).code == 6
 
 
 def test_second_wrong_value_does_not_shift_the_blame_to_a_step_in_between(prepare):

@@ -15,7 +15,7 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
-from strongroom.cluster.control.rules.secrets.version_uptake import is_routine
+from strongroom.cluster.control.rules.secrets.version_uptake import has_failed_earlier, is_routine
 from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
@@ -106,13 +106,33 @@ def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
     for rollout in changes:
         if rollout.state is RolloutState.PAUSED and service.id in list_failed_services(rollout):
             failed.append((find_failure_start(view, rollout) or rollout.started_at, rollout))
-        elif any(
-            target.before for target in rollout.targets if target.service_id == service.id
-        ) and (began_at := find_failure_start(view, rollout)):
+        elif _owes_proof(rollout, service.id) and (began_at := find_failure_start(view, rollout)):
             failed.append((began_at, rollout))
+    if update := _find_crashed_update(changes, service.id):
+        newest = [rollout for rollout in changes if rollout.service_id][-1]  # the one to undo
+        failed.append((update.started_at, newest))
     if failed:
         return min(failed, key=lambda entry: entry[0])[1]
     return changes[-1] if changes else None
+
+
+def _owes_proof(rollout: RolloutRecord, service_id: str) -> bool:
+    own = (target for target in rollout.targets if target.service_id == service_id)
+    return any(target.before is not None for target in own)
+
+
+def _find_crashed_update(changes: list[RolloutRecord], service_id: str) -> RolloutRecord | None:
+    """Return the update since which a service was failing when one of its secrets was rotated.
+
+    Without a policy, an update's rollout ends before its programs run, and so records no crash.
+    """
+    previous = None
+    for rollout in changes:
+        if not has_failed_earlier(rollout, service_id):
+            previous = rollout
+        elif rollout.superseded_by is None and previous is not None and previous.service_id:
+            return previous
+    return None
 
 
 def find_failure_start(view: View, rollout: RolloutRecord) -> float | None:
@@ -131,13 +151,14 @@ def list_failed_services(rollout: RolloutRecord) -> frozenset[str]:
     return frozenset(target.service_id for target in failed)
 
 
-def has_earlier_cause(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether a rotation is paused only by services that an earlier change has broken."""
+def find_earlier_cause(view: View, rollout: RolloutRecord) -> RolloutRecord | None:
+    """Return the earlier change that is to blame for the pause of a rotation, or None."""
     if rollout.secret_id is None or rollout.state is not RolloutState.PAUSED:
-        return False
+        return None
     failed = view.services.intact(list_failed_services(rollout))
     suspects = [find_suspect(view, service.record) for service in failed]
-    return bool(suspects) and all(suspect and suspect.id != rollout.id for suspect in suspects)
+    is_innocent = all(suspect and suspect.id != rollout.id for suspect in suspects)
+    return suspects[0] if suspects and is_innocent else None
 
 
 def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber | None:

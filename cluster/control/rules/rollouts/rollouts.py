@@ -34,7 +34,9 @@ from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership, owner_decides
 from strongroom.cluster.control.rules.secrets.version_uptake import (
     has_failed,
+    has_failed_earlier,
     is_routine,
+    reports_failure,
 )
 from strongroom.cluster.control.rules.services.specs import checked_update
 from strongroom.cluster.protocol.errors import IntegrityError
@@ -482,12 +484,13 @@ def create_for_rotation(
         good = left
     now_s = after.updated_at
     released_at = None if policy is not None else now_s
-    targets = [
-        _create_target(
-            task, released_at, _unless_good(view.holds.version(task, secret_id) or left, good)
-        )
-        for task, _ in tasks
-    ]
+    targets = []
+    for task, _ in tasks:
+        held = _unless_good(view.holds.version(task, secret_id) or left, good)
+        target = _create_target(task, released_at, held)
+        if policy is None and good != version and _was_failing(view, task, failed):
+            target = msgspec.structs.replace(target, before=deliveries.FAILED_EARLIER)
+        targets.append(target)
     # A failed task whose node is away still owes its proof, although it gets no new version.
     targets += [
         deliveries.RolloutTarget(
@@ -519,6 +522,17 @@ def create_for_rotation(
             change.patience_s if policy is None and view.can_store("rollout.patience_s") else None
         ),
     )
+
+
+def _was_failing(view: View, task: TaskRecord, failed: deliveries.RolloutRecord | None) -> bool:
+    """Return whether a task was already failing when its secret left the last good version.
+
+    `failed` is the secret's previous rollout, if a task fails with that one too.
+    """
+    status = view.task_statuses.get_intact(task.id)
+    if status is None or not reports_failure(status.record):
+        return False
+    return failed is None or has_failed_earlier(failed, task.service_id)
 
 
 def is_before_revoked(view: View, rollout: deliveries.RolloutRecord) -> bool:

@@ -87,6 +87,12 @@ def has_failed(target: deliveries.RolloutTarget) -> bool:
     )
 
 
+def has_failed_earlier(rollout: deliveries.RolloutRecord, service_id: str) -> bool:
+    """Return whether a service failed before a secret's rollout, and has not worked since."""
+    own = (target for target in rollout.targets if target.service_id == service_id)
+    return any(target.before == deliveries.FAILED_EARLIER for target in own)
+
+
 def find_paused_by_program(view: View, secret_id: str) -> deliveries.RolloutRecord | None:
     """Return the secret's rollout if it is paused and a restarted program has failed."""
     for rollout in (stored.record for stored in view.rollouts.values()):
