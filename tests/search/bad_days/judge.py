@@ -156,8 +156,16 @@ class Judge:
         self.trace += [f"    {text}" for text in self._describe_findings()]
         if working and working.isdisjoint(stored.keys() - self._database.revoked):
             self._fail(Claim.KEPT, f"{self._name(working)} is destroyed or revoked")
+        if protected := self._find_protected_leaks():
+            self._fail(Claim.BOUNDED, f"{self._name(protected)} leaked, and counts as good")
         if self._database.revived:
             self._fail(Claim.REVOKED, f"{self._name(self._database.revived)} was valid again")
+
+    def _find_protected_leaks(self) -> set[str]:
+        """Return the values that an urgent rotation replaced, if `status` advises going back."""
+        advised = re.findall(r"secret db is wrong, go back to version (\d+)", str(self._findings))
+        is_replaced = not self._leaked.issuperset(self._versions)
+        return {old for old in self._leaked if is_replaced and str(self._versions[old]) in advised}
 
     def _note_working_values(self) -> None:
         for node, value in enumerate(self._stage.ask_programs()):
@@ -218,7 +226,7 @@ class Judge:
                 self._fail(Claim.BOUNDED, "`status` does not say how to revoke a leaked password")
         elif old & self._leaked and not self._reports("rotation_failed"):
             self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
-        elif len(old) > 1:
+        elif len(old - self._leaked) > 1:
             self._fail(Claim.BOUNDED, f"{self._name(old)} are valid")
 
     def _judge_advice(self) -> None:

@@ -223,4 +223,7 @@ def propose_new_value(view: View, rollout: RolloutRecord) -> str:
     if (secret := view.secrets.get_intact(rollout.secret_id or "")) is None:
         return f"strongroom service update {rollout.name} --secret-add source=SECRET,target=FILE"
     source = "FILE" if secret.record.schedule is None else "--generate"
+    is_held = rollout.state is RolloutState.PAUSED and rollout.policy is not None
+    if is_held and hook_of(secret.record) and is_before_unfit(view, rollout):
+        source += " --overlap 0s"  # a routine rotation would be queued behind the paused one
     return f"strongroom secret rotate {rollout.name} {source}"
