@@ -51,6 +51,8 @@ class Judge:
         """
         self._leaked: set[str] = set()
         """The values from before the last urgent rotation."""
+        self._restored_leak: set[str] = set()
+        """The leaked value to which the operator has gone back, against all advice."""
         self._versions = {FIRST: 1}
         self._typed_values = (f"typed-{number}" for number in itertools.count(1))
         self._error = ""
@@ -85,6 +87,8 @@ class Judge:
                 self._rotate("--overlap 0s", is_good=False)
             case Step.ROLLBACK:
                 self._type("secret rollback db")
+                if self._leaked and self._day.setup.has_check:
+                    self._restored_leak = {max(self._leaked, key=self._versions.get)}
             case Step.ADVICE:
                 self._follow(self._find_advice(ROLLBACK, NEW_VALUE, URGENT_VALUE, error=error))
             case Step.PERIOD:
@@ -156,12 +160,12 @@ class Judge:
         self.trace += [f"    {text}" for text in self._describe_findings()]
         if working and working.isdisjoint(stored.keys() - self._database.revoked):
             self._fail(Claim.KEPT, f"{self._name(working)} is destroyed or revoked")
-        if protected := self._find_protected_leaks():
+        if protected := self._find_advised_leaks() - self._restored_leak:
             self._fail(Claim.BOUNDED, f"{self._name(protected)} leaked, and counts as good")
         if self._database.revived:
             self._fail(Claim.REVOKED, f"{self._name(self._database.revived)} was valid again")
 
-    def _find_protected_leaks(self) -> set[str]:
+    def _find_advised_leaks(self) -> set[str]:
         """Return the values that an urgent rotation replaced, if `status` advises going back."""
         advised = re.findall(r"secret db is wrong, go back to version (\d+)", str(self._findings))
         is_replaced = not self._leaked.issuperset(self._versions)
@@ -221,17 +225,19 @@ class Judge:
 
     def _judge_old_passwords(self) -> None:
         old = self._list_old_passwords()
-        if self._leaked and self._reports("rollout_paused") and self._day.setup.has_check:
-            if old & self._leaked and not self._find_advice(URGENT_VALUE):
+        if old & self._leaked and not self._reports("rotation_failed"):
+            if not (self._reports("rollout_paused") and self._day.setup.has_check):
+                self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
+            elif not self._find_advice(URGENT_VALUE):
                 self._fail(Claim.BOUNDED, "`status` does not say how to revoke a leaked password")
-        elif old & self._leaked and not self._reports("rotation_failed"):
-            self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
         elif len(old - self._leaked) > 1:
             self._fail(Claim.BOUNDED, f"{self._name(old)} are valid")
 
     def _judge_advice(self) -> None:
         if self._was_replaced_unnoticed and not self._reports("program_outdated"):
             return  # the program has failed at its first start, which no change caused
+        if self._find_advised_leaks() & self._restored_leak:
+            return  # undoing the last change restores what the operator chose
         # The rollback lets a queued rotation start, which may break the program once more.
         for _ in range(2 if self._reports("rotation_queued") else 1):
             if self._all_work():
