@@ -51,6 +51,8 @@ class Judge:
         """
         self._leaked: set[str] = set()
         """The values from before the last urgent rotation."""
+        self._is_leak_replaced = False
+        """Whether the last urgent rotation got as far as the files."""
         self._restored_leak: set[str] = set()
         """The leaked value to which the operator has gone back, against all advice."""
         self._versions = {FIRST: 1}
@@ -82,7 +84,7 @@ class Judge:
             case Step.BAD | Step.GOOD:
                 self._rotate(is_good=step is Step.GOOD)
             case Step.URGENT:
-                self._leaked = set(self._versions)
+                self._leaked, self._is_leak_replaced = set(self._versions), False
                 self._last_working.clear()
                 self._rotate("--overlap 0s", is_good=False)
             case Step.ROLLBACK:
@@ -101,6 +103,9 @@ class Judge:
             case Step.PROGRAM | Step.NODE | Step.DATABASE:
                 self._switch(step)
         self._observe()
+        if step is Step.URGENT:
+            self._is_leak_replaced = not self._leaked.issuperset(self._stage.read_files())
+            self._judge_advised_leaks()
 
     def _rotate(self, flags: str = "", *, is_good: bool) -> None:
         self._stage.makes_good_values = is_good
@@ -160,16 +165,19 @@ class Judge:
         self.trace += [f"    {text}" for text in self._describe_findings()]
         if working and working.isdisjoint(stored.keys() - self._database.revoked):
             self._fail(Claim.KEPT, f"{self._name(working)} is destroyed or revoked")
-        if protected := self._find_advised_leaks() - self._restored_leak:
-            self._fail(Claim.BOUNDED, f"{self._name(protected)} leaked, and counts as good")
+        self._judge_advised_leaks()
         if self._database.revived:
             self._fail(Claim.REVOKED, f"{self._name(self._database.revived)} was valid again")
+
+    def _judge_advised_leaks(self) -> None:
+        if advised := self._find_advised_leaks() - self._restored_leak:
+            self._fail(Claim.BOUNDED, f"{self._name(advised)} leaked, and counts as good")
 
     def _find_advised_leaks(self) -> set[str]:
         """Return the values that an urgent rotation replaced, if `status` advises going back."""
         advised = re.findall(r"secret db is wrong, go back to version (\d+)", str(self._findings))
-        is_replaced = not self._leaked.issuperset(self._versions)
-        return {old for old in self._leaked if is_replaced and str(self._versions[old]) in advised}
+        replaced = self._leaked if self._is_leak_replaced else ()
+        return {old for old in replaced if str(self._versions[old]) in advised}
 
     def _note_working_values(self) -> None:
         for node, value in enumerate(self._stage.ask_programs()):
@@ -197,6 +205,12 @@ class Judge:
         """Return whether the last error says that the hook has yet to restore the only password."""
         setup = self._day.setup
         return setup.hook == "single" and setup.has_check and "only password" in self._error
+
+    def _has_missed_revocation(self) -> bool:
+        """Return whether `status` reports a revocation that failed while the database was down."""
+        reported = {(finding["code"], finding["level"]) for finding in self._findings}
+        could_miss = Step.DATABASE in self._day.steps and self._day.setup.has_check
+        return could_miss and ("revocation_owed", "unhealthy") in reported
 
     def _reports(self, code: str) -> bool:
         return any(finding["code"] == code for finding in self._findings)
@@ -230,7 +244,7 @@ class Judge:
                 self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
             elif not self._find_advice(URGENT_VALUE):
                 self._fail(Claim.BOUNDED, "`status` does not say how to revoke a leaked password")
-        elif len(old - self._leaked) > 1:
+        elif len(old - self._leaked) > 1 + self._has_missed_revocation():
             self._fail(Claim.BOUNDED, f"{self._name(old)} are valid")
 
     def _judge_advice(self) -> None:
