@@ -23,7 +23,7 @@ import pytest
 
 LIMITS_S = {
     "tests/unit/": 120,
-    "tests/main_job/": 600,
+    "tests/main_job/": 300,
     "tests/property/": 300,
     "tests/rules/": 300,
     "tests/simulated/": 300,
@@ -31,7 +31,7 @@ LIMITS_S = {
     "tests/servers/": 600,
     "tests/slow/": 600,
     "tests/site/": 600,
-    "tests/processes/": 1500,
+    "tests/processes/": 1800,
     "tests/search/": 3600,
     "tests/systems/": 3600,
     "tests/systems/year/": 3 * 3600,

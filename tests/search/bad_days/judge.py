@@ -88,9 +88,7 @@ class Judge:
                 self._last_working.clear()
                 self._rotate("--overlap 0s", is_good=False)
             case Step.ROLLBACK:
-                self._type("secret rollback db")
-                if self._leaked and self._day.setup.has_check:
-                    self._restored_leak = {max(self._leaked, key=self._versions.get)}
+                self._roll_back()
             case Step.ADVICE:
                 self._follow(self._find_advice(ROLLBACK, NEW_VALUE, URGENT_VALUE, error=error))
             case Step.PERIOD:
@@ -111,6 +109,11 @@ class Judge:
         self._stage.makes_good_values = is_good
         source = "--generate" if self._day.setup.has_hook else "FILE"
         self._type(f"secret rotate db {source} {flags}")
+
+    def _roll_back(self) -> None:
+        self._type("secret rollback db")
+        if self._leaked and self._day.setup.has_check:
+            self._restored_leak = {max(self._leaked, key=self._versions.get)}
 
     def _switch(self, step: Step) -> None:
         on = step in self._stopped
