@@ -17,7 +17,9 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import Generator
+import traceback
+from collections.abc import Generator, Iterator
+from types import FrameType
 
 import pytest
 
@@ -94,7 +96,15 @@ def pytest_timeout_set_timer(item: pytest.Item, settings) -> Generator[None, boo
 def _print_task_stacks() -> None:
     with contextlib.suppress(RuntimeError):  # no event loop runs
         for task in asyncio.all_tasks():
-            task.print_stack(file=sys.stderr)
+            stack = traceback.StackSummary.extract(_walk_awaits(task.get_coro()))
+            sys.stderr.write(f"Stack of task {task.get_name()}:\n{''.join(stack.format())}")
+
+
+def _walk_awaits(coroutine) -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames of a coroutine and all that it awaits. `Task.get_stack` has only one."""
+    while frame := getattr(coroutine, "cr_frame", None):
+        yield frame, frame.f_lineno
+        coroutine = coroutine.cr_await
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -33,7 +33,11 @@ def wait():
 def test_it():
     (thread := threading.Thread(target=wait, daemon=True)).start()
     thread.join()""",
-    "awaiting": "async def test_it():\n    await asyncio.Event().wait()  # hangs here",
+    "awaiting": """
+async def wait():
+    await asyncio.Event().wait()  # hangs here
+async def test_it():
+    await wait()""",
     "while another task runs": """
 async def test_it():
     task = asyncio.create_task(spin())
