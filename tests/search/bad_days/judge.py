@@ -243,7 +243,8 @@ class Judge:
     def _judge_old_passwords(self) -> None:
         old = self._list_old_passwords()
         if old & self._leaked and not self._reports("rotation_failed"):
-            if not (self._reports("rollout_paused") and self._day.setup.has_check):
+            is_paused = self._reports("rollout_paused") and self._day.setup.has_check
+            if self._is_leak_replaced and not is_paused:
                 self._fail(Claim.BOUNDED, f"{self._name(old & self._leaked)} leaked, and is valid")
             elif not self._find_advice(URGENT_VALUE):
                 self._fail(Claim.BOUNDED, "`status` does not say how to revoke a leaked password")
