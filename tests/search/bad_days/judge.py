@@ -113,7 +113,10 @@ class Judge:
     def _roll_back(self) -> None:
         self._type("secret rollback db")
         if self._leaked and self._day.setup.has_check:
-            self._restored_leak = {max(self._leaked, key=self._versions.get)}
+            self._stage.settle()
+            # An overdue schedule replaces the restored value before the judge can see it.
+            newest = max(self._leaked, key=self._versions.get)
+            self._restored_leak = self._leaked.intersection(self._stage.read_files()) or {newest}
 
     def _switch(self, step: Step) -> None:
         on = step in self._stopped
