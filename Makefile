@@ -76,7 +76,7 @@ test test-rest test-standalone: WORKERS = $(shell echo $$((2 * $$(nproc))))
 
 .PHONY: test
 test: venv tools ## Run the main job and the core's tests, or with ARGS="PATH ..." any others; some need `make test-tools`
-	@$(PYTEST) -m "not long" $(call by_default,$(CORE_TESTS)) $(or $(ARGS),$(PARALLEL) -rfE --durations-min=10)
+	@$(PYTEST) -m "not long" $(call by_default,$(CORE_TESTS)) $(or $(ARGS),$(PARALLEL) -rfE)
 ifeq ($(ARGS),)
 	@printf '%s\n' "" "Not run:" \
 		"  make test-rest      commands, client, features, lab, tools and docs" \
