@@ -5,6 +5,7 @@ import json
 import os
 import shlex
 import signal
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -214,14 +215,20 @@ def test_program_crashed_by_a_new_secret_value_restarts_after_the_value_is_rolle
 def test_rollout_paused_by_an_application_crash_finishes_when_the_application_recovers(create):
     app = create("stopped")
     failing = app.start(f'[ "$TOKEN" = one ] || exit 3; {SERVER}', *RESTART)
-    done = app.rotate("bad", "--format", "json")
-    assert done.code == 6
-    rollout = f"/v1/rollouts/{json.loads(done.stdout)['progress']['id']}"
+    assert app.rotate("bad").code == 6
     failing.kill()
     app.restart_agent()
-    wait_until(lambda: not app.error(), "the failure has ended with its `exec`")
+    time.sleep(2)  # for the agent's first reports
+    assert "failed after its restart" in app.error(), "only a running program is a repair"
+
+    done = app.rotate("untried", "--detach", "--format", "json")
+    rollout = f"/v1/rollouts/{json.loads(done.stdout)['rollout']}"
+    wait_until(lambda: not app.error(), "nothing has failed with the new value")
     assert app.start("echo crashes; exit 3", *RESTART).child.wait() == 3
-    wait_until(app.error, "a failure at the first start counts too")
+    wait_until(
+        lambda: app.cluster.ok("GET", rollout)["state"] == "paused",
+        "a failure at the first start counts too",
+    )
     app.start(SERVER, *RESTART)
     assert app.cluster.ok("GET", rollout)["state"] == "paused"
     wait_until(lambda: app.cluster.ok("GET", rollout)["state"] == "finished", "it has run")
