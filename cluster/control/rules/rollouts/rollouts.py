@@ -489,11 +489,20 @@ def create_for_rotation(
     released_at = None if policy is not None else now_s
     targets = []
     for task, _ in tasks:
-        held = _unless_good(view.holds.version(task, secret_id) or left, good)
-        target = _create_target(task, released_at, held)
-        if policy is None and good != version and _was_failing(view, task, failed):
-            target = msgspec.structs.replace(target, before=deliveries.FAILED_EARLIER)
-        targets.append(target)
+        if policy is not None:
+            held = _unless_good(view.holds.version(task, secret_id) or left, good)
+            targets.append(_create_target(task, None, held))
+            continue
+        has_failed_first = good != version and _was_failing(view, task, failed)
+        targets.append(
+            deliveries.RolloutTarget(
+                task.service_id,
+                task.node_id,
+                deliveries.TargetState.RELEASED,
+                released_at=now_s,
+                before=deliveries.FAILED_EARLIER if has_failed_first else None,
+            )
+        )
     # A failed task whose node is away still owes its proof, although it gets no new version.
     targets += [
         deliveries.RolloutTarget(
