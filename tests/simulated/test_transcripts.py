@@ -3,14 +3,11 @@
 `tests/harness/transcripts/files.py` describes the format.
 """
 
-from pathlib import Path
-
 import pytest
 
-from tests.harness.transcripts.files import check_transcript, format_result
+from tests.harness.transcripts.files import TRANSCRIPTS, check_transcript, format_result
 from tests.harness.transcripts.masks import Masks
 
-TRANSCRIPTS = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 COMMANDS = "# A claim.\n$ printf 'hello\\n'\n$ strongroom secret inspect\n"
 
 

@@ -19,7 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.transcripts.shell import TranscriptError, open_shell
+from tests.harness.transcripts.shell import Shell, TranscriptError, open_shell
+
+TRANSCRIPTS = sorted((Path(__file__).parents[2] / "simulated" / "transcripts").glob("*.txt"))
 
 
 def check_transcript(path: Path) -> None:
@@ -32,7 +34,8 @@ def check_transcript(path: Path) -> None:
         pytest.fail(f"{path} must begin with a claim, as a comment")
     if not any(line.startswith("$ ") and "strongroom " in line for line in recorded):
         pytest.fail(f"{path} has no strongroom command")
-    actual = list(_replay(recorded))
+    with open_shell() as shell:
+        actual = list(replay(recorded, shell))
     if rewrite:
         path.write_text("\n".join(actual) + "\n", encoding="utf-8")
     elif actual != recorded:
@@ -47,17 +50,17 @@ def format_result(code: int, stdout: str, stderr: str) -> list[str]:
     return [*_format_stream(stdout, ""), *_format_stream(stderr, "! "), *exit_code]
 
 
-def _replay(recorded: list[str]) -> Iterator[str]:
-    with open_shell() as shell:
-        for number, line in enumerate(recorded, 1):
-            if not line or line.startswith(("#", "$")):
-                yield line
-            if line.startswith("$"):
-                try:
-                    done = shell.run(line[1:].strip())
-                except TranscriptError as error:
-                    raise pytest.fail.Exception(f"line {number}: {error}", pytrace=False) from None
-                yield from format_result(done.code, *map(shell.mask, (done.stdout, done.stderr)))
+def replay(recorded: list[str], shell: Shell) -> Iterator[str]:
+    """Run the commands of a transcript in `shell`, and yield the lines of the new transcript."""
+    for number, line in enumerate(recorded, 1):
+        if not line or line.startswith(("#", "$")):
+            yield line
+        if line.startswith("$"):
+            try:
+                done = shell.run(line[1:].strip())
+            except TranscriptError as error:
+                raise pytest.fail.Exception(f"line {number}: {error}", pytrace=False) from None
+            yield from format_result(done.code, *map(shell.mask, (done.stdout, done.stderr)))
 
 
 def _format_stream(text: str, prefix: str) -> Iterator[str]:

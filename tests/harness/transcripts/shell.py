@@ -59,6 +59,10 @@ class Shell:
             return CommandResult(done.code, "", done.stderr)
         return self._run_pipeline(re.findall(f"(?:{_WORD_PART})+", line), "")
 
+    def run_strongroom(self, arguments: list[str], stdin: bytes) -> CommandResult:
+        """Run one `strongroom` command as the current user."""
+        return self._user.run(*arguments, stdin=stdin)
+
     def mask(self, text: str) -> str:
         """Return `text` with placeholders for everything that differs between runs."""
         return self._masks.apply(text, self._variables)
@@ -85,7 +89,7 @@ class Shell:
         if program == "strongroom":
             now_s = self._cluster.members.loop.time()
             time.sleep(math.floor(now_s + 1.001) - now_s)
-            return self._user.run(*arguments, stdin=stdin.encode(errors="surrogateescape"))
+            return self.run_strongroom(arguments, stdin.encode(errors="surrogateescape"))
         self._stdin = stdin
         if not hasattr(self, f"do_{program}"):
             known = ", ".join(name[3:] for name in dir(self) if name.startswith("do_"))
@@ -251,8 +255,8 @@ class Shell:
 
 
 @contextlib.contextmanager
-def open_shell() -> Iterator[Shell]:
-    """Yield a shell whose cluster has no members yet."""
+def open_shell(shell_class: type[Shell] = Shell) -> Iterator[Shell]:
+    """Yield a shell whose cluster has no members yet. A subclass can vary how commands run."""
     with (
         fix_host(),
         contextlib.ExitStack() as cleanup,
@@ -261,4 +265,4 @@ def open_shell() -> Iterator[Shell]:
         contextlib.closing(SimulatedCluster(members)) as cluster,
     ):
         members.write_log = lambda _line: None  # the log would bury a failed transcript's diff
-        yield Shell(cluster, cleanup)
+        yield shell_class(cluster, cleanup)
