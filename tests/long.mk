@@ -12,6 +12,9 @@ part-gate: ## All of .ci/run
 part-variants: test-tools ## The variants in the gate's files that are marked long
 	@$(LONG_TESTS) $(PARALLEL) -m long tests/slow tests/servers tests/processes/e2e tests/processes/attacks
 
+part-on-etcd: test-tools ## The gate's end-to-end tests again, with etcd in place of SQLite
+	@TEST_ENGINE=etcd $(LONG_TESTS) $(PARALLEL) -m "not long and not needs_sqlite" $(call by_default,tests/processes/e2e)
+
 part-training: test-tools ## Every exercise, scenario and page of the lab, and the lesson
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/training
 

@@ -35,6 +35,7 @@ jobs:
         part:
           - gate
           - variants
+          - on-etcd
           - training
           - other-software
           - applications

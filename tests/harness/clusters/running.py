@@ -33,6 +33,7 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.ids import format_id
+from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.preloaded import PreloadedProcess, can_start, run_preloaded
 from tests.harness.documentation.api_schema import validate_in_tests
 from tests.harness.host.frozen import freeze_process
@@ -580,7 +581,7 @@ def parse_credential(reply: Mapping[str, Any], key_pem: bytes) -> Credential:
 def running_cluster(
     managers: int = 1,
     agents: int = 0,
-    engine: str = "sqlite",
+    engine: str = DEFAULT_ENGINE,
     env: Mapping[str, str] | None = None,
     scripts: Path = SCRIPTS,
     *,
@@ -599,7 +600,7 @@ def running_cluster(
 
 @contextlib.contextmanager
 def empty_cluster(
-    engine: str = "sqlite", env: Mapping[str, str] | None = None
+    engine: str = DEFAULT_ENGINE, env: Mapping[str, str] | None = None
 ) -> Iterator[RunningCluster]:
     """Yield a cluster without processes, and afterwards kill those that the test added."""
     base = Path(tempfile.mkdtemp(prefix="sr-"))

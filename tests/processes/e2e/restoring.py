@@ -22,7 +22,7 @@ def restore(site: ReleaseCluster, backup: Path, name: str) -> ReleaseShell:
 def restore_into(site: ReleaseCluster, socket: str, backup: Path, name: str) -> ReleaseShell:
     shell = ReleaseShell(site.cluster.base / name, NEW)
     shell.ok(
-        "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", socket,
+        "backup", "restore", str(backup), "--engine", site.cluster.engine, "--admin-socket", socket,
         "--unlock-key-file", str(site.key_file),
     )  # fmt: skip
     return shell

@@ -114,7 +114,7 @@ class RightsSite:
         manager.kill()
         shutil.rmtree(manager.base / "data")
         manager.start()
-        flags = ("--engine", "sqlite", "--unlock-key-file", "first.key", *self.as_root)
+        flags = ("--engine", self.cluster.engine, "--unlock-key-file", "first.key", *self.as_root)
         return self.shell.ok("backup", "restore", backup, *flags)
 
     def fetch_findings(self, *flags: str) -> str:

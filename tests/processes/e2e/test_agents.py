@@ -21,7 +21,7 @@ from tests.processes.e2e.reading_service import PYTHON, Service
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A running cluster with one manager, which uses SQLite, and one agent."""
+    """A running cluster with one manager and one agent."""
     with running_cluster(agents=1) as running:
         yield running
 

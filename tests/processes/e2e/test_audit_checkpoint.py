@@ -21,7 +21,7 @@ def test_audit_checkpoint_reveals_that_manager_data_was_replaced_by_an_older_cop
         admin = CommandLine(cluster.base / "admin")
         key_file = admin.home / "unlock.key"
         admin.ok(
-            "init", "--engine", "sqlite", "--trust-domain", "kept.test",
+            "init", "--engine", cluster.engine, "--trust-domain", "kept.test",
             "--unlock-key-file", str(key_file), "--admin-socket", str(manager.admin_socket),
         )  # fmt: skip
         data, unlock_key = manager.base / "data", key_file.read_text().strip()

@@ -57,7 +57,7 @@ def site() -> Iterator[CommandLineSite]:
         key_file = admin.home / "unlock.key"
         socket = str(manager.admin_socket)
         output = admin.ok(
-            "init", "--engine", "sqlite", "--trust-domain", "typed.test",
+            "init", "--engine", cluster.engine, "--trust-domain", "typed.test",
             "--unlock-key-file", str(key_file), "--admin-socket", socket,
         )  # fmt: skip
         assert "context default is ready" in output
@@ -356,7 +356,7 @@ def test_unlock_with_the_wrong_key_is_refused(site: CommandLineSite) -> None:
 
 def test_init_is_refused_if_the_manager_already_has_data(site: CommandLineSite) -> None:
     admin = site.admin
-    flags = ("init", "--engine", "sqlite", "--admin-socket", site.admin_socket)
+    flags = ("init", "--engine", site.cluster.engine, "--admin-socket", site.admin_socket)
     refused = admin.refused(
         1, *flags, "--context", "second", "--unlock-key-file", str(admin.home / "second.key")
     )
@@ -368,7 +368,6 @@ def test_init_is_refused_if_the_manager_already_has_data(site: CommandLineSite) 
 
 
 def test_removed_join_token_is_no_longer_listed_or_accepted(site: CommandLineSite) -> None:
-    """Also checks that a SQLite cluster refuses to create a join token for a second manager."""
     admin = site.admin
     token = admin.ok("token", "create", "--role", "worker", "--ttl", "10m", "--uses", "2")
     assert re.fullmatch(r"SRTKN-1-\S+\n", token)
@@ -383,7 +382,12 @@ def test_removed_join_token_is_no_longer_listed_or_accepted(site: CommandLineSit
     )  # fmt: skip
     assert late.code != 0
     assert "token" in late.stderr
-    assert "strongroom store migrate" in admin.refused(1, "token", "create", "--role", "manager")
+
+
+@pytest.mark.needs_sqlite(reason="on etcd, a second manager may join")
+def test_sqlite_cluster_refuses_a_join_token_for_a_second_manager(site: CommandLineSite) -> None:
+    refusal = site.admin.refused(1, "token", "create", "--role", "manager")
+    assert "strongroom store migrate" in refusal
 
 
 def test_operator_can_run_only_commands_of_their_role_and_none_once_removed(site: CommandLineSite):
@@ -472,7 +476,7 @@ def test_cli_contexts_are_saved_in_private_files_and_can_be_selected_and_removed
 def test_status_and_node_commands_show_the_cluster_state(site: CommandLineSite) -> None:
     admin = site.admin
     status = admin.json("status")
-    assert status["engine"]["kind"] == "sqlite"
+    assert status["engine"]["kind"] == site.cluster.engine
     assert len(status["managers"]) == 1
     table = admin.ok("status")
     assert "m1" in table
@@ -524,7 +528,8 @@ def test_backup_is_restored_into_an_empty_manager(site: CommandLineSite) -> None
     manager.start()
     socket, root = ("--admin-socket", str(manager.admin_socket)), site.open_shell("restored")
     command = (
-        "backup", "restore", path, increment, "--engine", "sqlite", *socket, "--recovery-key-file",
+        "backup", "restore", path, increment, "--engine", site.cluster.engine, *socket,
+        "--recovery-key-file",
     )  # fmt: skip
     output = root.ok(*command, keys["recovery"], "--new-unlock-key-file", "new.key")
     assert "strongroom operator add nightly --role backup --output nightly.token" in output

@@ -54,7 +54,7 @@ def on_redis() -> Iterator[tuple[dict[str, str], Admits]]:
 def test_no_database_login_fails_during_password_rotations(
     on: Callable[[], contextlib.AbstractContextManager[tuple[dict[str, str], Admits]]],
 ) -> None:
-    with on() as (fields, admits), empty_cluster("sqlite") as cluster:
+    with on() as (fields, admits), empty_cluster() as cluster:
         kind = on.__name__.removeprefix("on_")
         write_hook_config(cluster.base / "hooks", type=kind, user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
@@ -165,7 +165,7 @@ def test_login_with_templated_database_url_never_fails_during_scheduled_rotation
     The test triggers each rotation by advancing the manager's clock until the rotation is due.
     """
     require_faketime()
-    with run_postgresql() as server, empty_cluster("sqlite") as cluster:
+    with run_postgresql() as server, empty_cluster() as cluster:
         set_up_existing_database(server)
         login = {"address": f"127.0.0.1:{server.port}", "user": "strongroom", "account": "web"}
         write_hook_config(cluster.base / "hooks", type="postgresql", **login)

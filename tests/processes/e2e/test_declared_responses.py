@@ -285,6 +285,7 @@ def change_managers(cluster: RunningCluster) -> None:
 
 
 @pytest.mark.needs_root
+@pytest.mark.needs_sqlite(reason="it calls the route that migrates from SQLite")
 def test_every_api_response_matches_its_declared_schema(tmp_path: Path) -> None:
     SEEN.clear()
     with empty_cluster("sqlite") as cluster, empty_cluster("etcd") as restored:

@@ -25,7 +25,7 @@ def test_doctor_reports_world_readable_data_directory_and_stopped_or_locked_mana
         assert healthy["manager m1 certificate"][0] == "secure"
         assert healthy["manager m1 clock"] == ("secure", "agrees with this manager's")
         assert "one manager tolerates no failure" in healthy["cluster"][1]
-        assert healthy["engine"][1].startswith("sqlite ")
+        assert healthy["engine"][1].startswith(f"{cluster.engine} ")
         data.chmod(0o755)
         assert doctor(1)["data directory"][0] == "insecure"
         data.chmod(0o700)

@@ -18,7 +18,9 @@ def test_commands_printed_by_init_move_admin_access_to_another_machine() -> None
         as_root = ("--admin-socket", str(manager.admin_socket))
         here, there = (CommandLine(cluster.base / name) for name in ("here", "there"))
         key = here.home / "unlock.key"
-        output = here.ok("init", "--engine", "sqlite", "--unlock-key-file", str(key), *as_root)
+        output = here.ok(
+            "init", "--engine", cluster.engine, "--unlock-key-file", str(key), *as_root
+        )
         advice = re.findall(r"^  (\w+): +(strongroom .*)$", output, re.MULTILINE)
         assert [place for place, _ in advice] == ["here", "elsewhere"]
         page = read_page_commands("grow#move-the-first-admins-key")

@@ -100,6 +100,7 @@ def test_commands_in_the_how_to_guides_succeed_unless_they_are_meant_to_fail(
 
 
 @pytest.mark.needs_root
+@pytest.mark.needs_sqlite(reason="the manual migrates this cluster from SQLite")
 @pytest.mark.parametrize("page", SINGLE_MANAGER_SECTIONS)
 def test_documented_commands_for_a_single_manager_succeed(page: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o711)

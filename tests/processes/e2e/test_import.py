@@ -145,7 +145,9 @@ def test_import_after_a_backup_restore_treats_every_secret_value_as_changed():
         manager.start()
         (shell.home / "key").write_text(cluster.unlock_key)
         (shell.home / "key").chmod(0o600)
-        shell.ok("backup", "restore", "early", "--engine=sqlite", "--unlock-key-file=key", local)
+        shell.ok(
+            "backup", "restore", "early", "--engine", cluster.engine, "--unlock-key-file=key", local
+        )
         shell.refused(3, "secret", "import", "-", "--dry-run", stdin=content)
         token = shell.json("operator", "add", "ada", "--role=admin", local)["token"]
         shell = CommandLine(cluster.base / "again")

@@ -15,7 +15,7 @@ LARGEST = 511_999
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite, two agents labelled by zone."""
+    """One manager, two agents labelled by zone."""
     with running_cluster() as running:
         running.add_agent({"zone": "a"})
         running.add_agent({"zone": "b"})

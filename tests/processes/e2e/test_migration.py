@@ -12,6 +12,8 @@ from strongroom.cluster.protocol.https_client import stream_lines
 from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
 from tests.harness.servers.etcd_cluster import require_etcd
 
+pytestmark = pytest.mark.needs_sqlite(reason="a migration starts from SQLite")
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:

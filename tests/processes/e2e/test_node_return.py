@@ -34,7 +34,7 @@ class Site:
     def create_cluster(self, *flags: str) -> None:
         self.manager = self.cluster.add_manager()
         self.run_on_admin_socket(
-            "init", "--engine", "sqlite", "--trust-domain", TRUST_DOMAIN, *flags
+            "init", "--engine", self.cluster.engine, "--trust-domain", TRUST_DOMAIN, *flags
         )
         self.admin.ok("secret", "create", "db", "-", stdin=b"one")
         for name in ("n1", "n2"):
@@ -74,7 +74,7 @@ class Site:
         self.cluster.managers.append(new)
         new.start()
         self.admin = CommandLine(self.cluster.base / f"admin-{name}", self.cluster.env)
-        self.run_on_admin_socket("backup", "restore", backup, "--engine", "sqlite")
+        self.run_on_admin_socket("backup", "restore", backup, "--engine", self.cluster.engine)
 
     def trust(self, agent: AgentProcess, token: str):
         words = ("trust", "--data-dir", str(agent.data_dir), "--manager", self.manager.join)

@@ -67,7 +67,7 @@ def query_audit(shell: CommandLine, request_id: str) -> list[dict[str, Any]]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A running cluster with one manager, which uses SQLite, and two agents."""
+    """A running cluster with one manager and two agents."""
     with running_cluster(agents=2) as running:
         yield running
 

@@ -76,6 +76,7 @@ def test_command_suggested_by_status_undoes_an_update_that_overfilled_the_tmpfs(
     assert cluster.agents[0].read("big", names[0]) == b"x" * 450_000
 
 
+@pytest.mark.needs_sqlite(reason="the advice is to migrate from SQLite")
 def test_following_the_status_advice_lets_a_sqlite_cluster_add_managers():
     with empty_cluster("etcd") as cluster:  # its managers know where etcd is
         cluster.initialise(engine="sqlite")

@@ -39,8 +39,8 @@ def restore(cluster, backup, home):
     shell = CommandLine(home, cluster.env)
     (home / "unlock.key").touch(0o600)
     (home / "unlock.key").write_text(cluster.unlock_key)
-    words = f"backup restore {backup} --engine sqlite --unlock-key-file unlock.key --admin-socket"
-    shell.ok(*words.split(), str(manager.admin_socket))
+    words = f"backup restore {backup} --engine {cluster.engine} --unlock-key-file unlock.key"
+    shell.ok(*words.split(), "--admin-socket", str(manager.admin_socket))
     return shell
 
 

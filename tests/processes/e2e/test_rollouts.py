@@ -23,7 +23,7 @@ POLICY = (
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A running cluster with one manager, which uses SQLite, and three agents."""
+    """A running cluster with one manager and three agents."""
     with running_cluster(agents=3) as running:
         yield running
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
@@ -92,7 +93,7 @@ def _restart(cluster: RunningCluster, manager: ManagerProcess) -> None:
 
 
 def test_rotation_repeats_each_hook_call_interrupted_by_a_manager_crash() -> None:
-    with run_cluster_with_hook("sqlite", 1) as (cluster, party):
+    with run_cluster_with_hook(DEFAULT_ENGINE, 1) as (cluster, party):
         (manager,) = cluster.managers
         for action in ("prepare", "confirm", "retire"):
             party.hold(action)
@@ -145,7 +146,7 @@ def _find_hook_parent(cluster: RunningCluster) -> ManagerProcess | None:
 
 @pytest.mark.threat("T-37")
 def test_rotation_hook_gets_no_credential_in_its_arguments_or_environment() -> None:
-    with run_cluster_with_hook("sqlite", 1) as (cluster, party):
+    with run_cluster_with_hook(DEFAULT_ENGINE, 1) as (cluster, party):
         party.hold("confirm")
         operation = cluster.ok("POST", "/v1/secrets/api-key/rotation", {})["operation"]
         party.wait_for_call(f"{operation} confirm")

@@ -14,6 +14,7 @@ SCENES = [
 ]
 
 
+@pytest.mark.needs_sqlite(reason="the scenes begin on SQLite, so that one can migrate")
 @pytest.mark.parametrize("scene", SCENES)
 def test_repeating_a_cli_command_has_the_effect_declared_for_that_command(scene):
     with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is

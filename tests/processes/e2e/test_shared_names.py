@@ -16,7 +16,7 @@ def site():
     with empty_cluster() as cluster:
         manager, admin = cluster.add_manager(), CommandLine(cluster.base / "admin")
         socket = f"--admin-socket={manager.admin_socket}"
-        admin.ok("init", "--engine=sqlite", socket, "--unlock-key-file=unlock.key")
+        admin.ok("init", "--engine", cluster.engine, socket, "--unlock-key-file=unlock.key")
         agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
         cluster.agents.append(agent)
         agent.join(admin.ok("token", "create", "--role=worker").strip(), [manager.join])

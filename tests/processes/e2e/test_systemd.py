@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.pages import read_section
 from tests.harness.host.systemd import UserSystemd, user_systemd
@@ -55,7 +56,9 @@ def test_manager_unlocks_with_a_tpm_encrypted_systemd_credential(base: Path) -> 
     ):
         systemd.install(UNITS / MANAGER, {"/etc/strongroom/manager.toml": str(file)}, base)
         systemd.ok("systemctl", "--user", "start", MANAGER)
-        shell.ok("init", "--engine", "sqlite", "--unlock-key-file", key, "--admin-socket", socket)
+        shell.ok(
+            "init", f"--engine={DEFAULT_ENGINE}", "--unlock-key-file", key, "--admin-socket", socket
+        )
         drop_in = base / "config" / "systemd" / "user" / f"{MANAGER}.d" / "override.conf"
         drop_in.parent.mkdir()
         drop_in.write_text(settings.replace("/etc/strongroom/unlock-key.cred", sealed))

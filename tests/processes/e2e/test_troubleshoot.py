@@ -14,6 +14,7 @@ from typing import Final
 import pytest
 
 from strongroom.cluster.features.setup import units
+from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.running import Process, wait_until
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
 from tests.harness.documentation.pages import read_section
@@ -66,7 +67,7 @@ def run_single_machine() -> Iterator[Machine]:
             machine = site.add("m1", "10.0.0.1")
             machine.ok("mkdir -m 700 hooks && cat >hooks/db && chmod 700 hooks/db", HOOK.encode())
             run_documented_command(machine, MANAGER)
-            machine.ok("strongroom init --engine sqlite --unlock-key-file unlock.key")
+            machine.ok(f"strongroom init --engine {DEFAULT_ENGINE} --unlock-key-file unlock.key")
             machine.ok(
                 "strongroom token create --role worker"
                 " | strongroom-agent join --manager 10.0.0.1:7444 --name n1"

@@ -17,7 +17,7 @@ STALE = "has changed since you opened this form"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    with empty_cluster("sqlite") as running:
+    with empty_cluster() as running:
         party = CredentialIssuer(running.base)
         party.write_hook()
         running.manager_flags = ("--hook-directory", str(party.hooks))

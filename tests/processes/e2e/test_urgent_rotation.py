@@ -69,7 +69,7 @@ class Overlap:
 
 @contextlib.contextmanager
 def start_overlap(server: Server) -> Iterator[Overlap]:
-    with server() as (fields, admits), empty_cluster("sqlite") as cluster:
+    with server() as (fields, admits), empty_cluster() as cluster:
         write_hook_config(cluster.base / "hooks", user="strongroom", account="web", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
         cluster.initialise(1)

@@ -12,7 +12,7 @@ from tests.harness.clusters.running import RunningCluster, running_cluster, wait
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """A cluster with one manager on SQLite, and two agents that both run the service `wide`."""
+    """A cluster with one manager, and two agents that both run the service `wide`."""
     with running_cluster(agents=2) as running:
         running.create_secret("credential", b"1")
         running.create_service("wide", 22_001, "credential", replicas=2)
