@@ -237,10 +237,12 @@ bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn
 	@tools/setup_peers.sh
 	@$(PY) -m bench.peers.run $(ARGS)
 
+RELEASE ?= 0.4.0
+
 .PHONY: bench-release
-bench-release: venv tools ## Measure beside release 0.4.0, turn by turn (ARGS="--full")
-	@tools/setup_release.sh $(PY)
-	@$(PY) -m bench.release.run $(ARGS)
+bench-release: venv tools ## Measure beside an earlier release, turn by turn (RELEASE=0.8.0 ARGS="--full creates rotation")
+	@tools/setup_release.sh $(PY) $(RELEASE)
+	@$(PY) -m bench.release.run --release $(RELEASE) $(ARGS)
 
 .PHONY: lint
 lint: venv ## Check style, spelling, layers, shell scripts and the generated docs

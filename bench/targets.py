@@ -77,6 +77,8 @@ AGED_ROTATION: Final = "processor time of a rotation after 10000 rotations, over
 AGED_MEMORY: Final = "anonymous memory that 10000 rotations add to a manager"
 RESIDENT: Final = "resident memory of a manager on SQLite"
 LIST_IN_IMAGES: Final = "`secret ls` with the images' bytecode"
+CREATE_ALONE: Final = "time for a create, 1 caller"
+CREATE_TOGETHER: Final = "time for a create, 64 callers"
 ROTATION: Final = "rotation to one file"
 FAILOVER: Final = "failover"
 LOCAL_READ: Final = "read on the local socket"
@@ -98,6 +100,8 @@ _BESIDE_RELEASE: Final = {
     AGED_MEMORY: Target(AT_MOST, 0.5),
     RESIDENT: Target(AT_MOST, 0.9),
     LIST_IN_IMAGES: Target(AT_MOST, 0.5),
+    CREATE_ALONE: Target(AT_MOST, 1.05),
+    CREATE_TOGETHER: Target(AT_MOST, 1.05),
     ROTATION: Target(AT_MOST, 1),
     FAILOVER: Target(AT_MOST, 1),
     LOCAL_READ: Target(AT_MOST, 1),

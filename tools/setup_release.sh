@@ -2,7 +2,7 @@
 # Make build/release-VERSION for each earlier release from the repository's history: the source that was released,
 # and a .venv with its wheel and its locked runtime dependencies. Needs `make venv`; does nothing when they are up to date.
 #
-#   tools/setup_release.sh PYTHON [--newest]     with --newest, the older releases get no .venv
+#   tools/setup_release.sh PYTHON [--newest | VERSION]     if one release is chosen, the others get no .venv
 set -euo pipefail
 
 python=${1:-python3}
@@ -29,7 +29,7 @@ set_up_release() { # version, commit, and --newest for the newest
         git archive "$commit" | tar -x -C "$place"
         touch "$place/.unpacked-$commit"
     fi
-    [[ $wanted && $wanted != "${3:-}" ]] || install_release "$place"
+    [[ $wanted && $wanted != "${3:-}" && $wanted != "$release" ]] || install_release "$place"
 }
 
 install_release() { # its directory

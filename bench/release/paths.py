@@ -1,10 +1,11 @@
-"""Compares this checkout with release 0.4.0: operation latency, and a new manager's memory."""
+"""Compares this checkout with an earlier release: latencies, and a new manager's memory."""
 
 import shutil
 import statistics
 import sysconfig
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
@@ -12,15 +13,18 @@ from bench import targets
 from bench.commands import LISTED, enrol_auditor, fill_with_secrets, list_secrets
 from bench.deliveries import time_deliveries
 from bench.elections import time_failover
+from bench.load import Target, start_generator
 from bench.memory import RESIDENT, SECRETS, read_memory_mb
 from bench.peers import local_reads
 from bench.release.sides import Extent, Sample, compare, start_testbeds, take_turns
 from bench.rows import Row
-from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES, Testbed
+from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES, Testbed, build_create_request
 from tests.harness.clusters.command_line import CommandLine
 
 ROTATIONS: Final = 15
 """The number of rotations whose median makes one sample."""
+CREATES: Final = {targets.CREATE_ALONE: (1, 60), targets.CREATE_TOGETHER: (64, 640)}
+"""The number of callers, and of the creates that make one sample, by the name of the row."""
 MEMORY_ROUNDS: Final = 3
 READERS: Final = 16
 READ_S: Final = 0.3
@@ -30,13 +34,13 @@ def measure_memory(extent: Extent) -> Iterator[Row]:
     """Measure a manager's memory with 1,000 secrets on SQLite. Each sample uses a new manager."""
     rounds = []
     for _ in range(min(extent.turns, MEMORY_ROUNDS)):
-        with start_testbeds("sqlite") as sides:
+        with start_testbeds(extent.earlier, "sqlite") as sides:
             for testbed in sides:
                 fill_with_secrets(testbed, SECRETS)
             rounds.append(
                 [read_memory_mb(testbed.cluster.managers[0].pid, RESIDENT) for testbed in sides]
             )
-    yield compare(targets.RESIDENT, "MB", list(zip(*rounds, strict=True)))
+    yield compare(extent.earlier, targets.RESIDENT, "MB", list(zip(*rounds, strict=True)))
 
 
 def measure_listing(extent: Extent) -> Iterator[Row]:
@@ -45,7 +49,7 @@ def measure_listing(extent: Extent) -> Iterator[Row]:
     The earlier release's image has no bytecode for the standard library, and cannot write any. That
     is imitated on this machine's Python, without building an image.
     """
-    with start_testbeds("sqlite") as sides:
+    with start_testbeds(extent.earlier, "sqlite") as sides:
         for testbed in sides:
             fill_with_secrets(testbed, LISTED)
         ours, theirs = map(enrol_auditor, sides)
@@ -59,32 +63,41 @@ def measure_listing(extent: Extent) -> Iterator[Row]:
 
 def measure_reads(extent: Extent) -> Iterator[Row]:
     """Time reads of a secret by 16 concurrent clients on a service's socket."""
-    with start_testbeds("sqlite") as sides:
+    with start_testbeds(extent.earlier, "sqlite") as sides:
         yield _compare_times(
             targets.LOCAL_READ, [_prepare_reader(testbed) for testbed in sides], extent
         )
 
 
+def measure_creates(extent: Extent) -> Iterator[Row]:
+    """Time an admin's creates, with three managers. A single caller uses each manager in turn."""
+    with start_testbeds(extent.earlier, "etcd") as sides:
+        for name, (callers, count) in CREATES.items():
+            with ExitStack() as stack:
+                samples = [_prepare_creator(stack, testbed, callers, count) for testbed in sides]
+                yield _compare_times(name, samples, extent)
+
+
 def measure_rotation(extent: Extent) -> Iterator[Row]:
     """Time a rotation from the request until the file has the new value, with three managers."""
-    with start_testbeds("etcd") as sides:
+    with start_testbeds(extent.earlier, "etcd") as sides:
         samples = [partial(_time_rotations, testbed) for testbed in sides]
         yield _compare_times(targets.ROTATION, samples, extent)
 
 
 def measure_failover(extent: Extent) -> Iterator[Row]:
     """Measure the time from kill -9 of the leader until the next successful write."""
-    with start_testbeds("etcd") as sides:
+    with start_testbeds(extent.earlier, "etcd") as sides:
         taken: list[list[float]] = [[], []]
         for turn in range(extent.turns):
             for testbed, times in zip(sides, taken, strict=True):
                 times.append(time_failover(testbed.cluster, turn) * 1_000)
-    yield compare(targets.FAILOVER, "ms", taken)
+    yield compare(extent.earlier, targets.FAILOVER, "ms", taken)
 
 
 def _compare_times(name: str, samples: Sequence[Sample], extent: Extent) -> Row:
     take_turns(samples, 1)  # warm up caches and imports
-    return compare(name, "ms", take_turns(samples, extent.turns))
+    return compare(extent.earlier, name, "ms", take_turns(samples, extent.turns))
 
 
 def _time_listing(shell: CommandLine) -> float:
@@ -95,6 +108,19 @@ def _time_listing(shell: CommandLine) -> float:
 
 def _time_rotations(testbed: Testbed) -> float:
     return statistics.median(delivery.readable for delivery in time_deliveries(testbed, ROTATIONS))
+
+
+def _prepare_creator(stack: ExitStack, testbed: Testbed, callers: int, count: int) -> Sample:
+    """Return a function that creates `count` secrets, and returns the milliseconds for each."""
+    groups = [[api] for api in testbed.endpoints] if callers == 1 else [testbed.endpoints]
+    generators = []
+    for number, endpoints in enumerate(groups):
+        target = Target.with_credential(endpoints, testbed.operator)
+        request = build_create_request(f"by-{callers}-at-{number}")
+        generators.append(stack.enter_context(start_generator(target, request, callers)))
+    return lambda: statistics.mean(
+        1_000 / generator.run_round(count // len(groups)).rate for generator in generators
+    )
 
 
 def _prepare_reader(testbed: Testbed) -> Sample:

@@ -1,6 +1,6 @@
-"""Compares the performance of this checkout with release 0.4.0.
+"""Compares the performance of this checkout with an earlier release.
 
-    python -m bench.release.run [--full] [NAME ...]
+    python -m bench.release.run [--release VERSION] [--full] [NAME ...]
 
 Prints a Markdown table and writes `build/bench/release.json`. Times depend on the processor; the
 ratio of two clusters on one machine hardly does. The idle clusters idle while the other rows run.
@@ -10,6 +10,7 @@ import argparse
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from bench import idle, targets
@@ -20,6 +21,7 @@ from bench.release.checks import measure_health_checks
 from bench.release.sides import FULL, SHORT, Extent, compare, start_testbeds
 from bench.rows import Row, as_report, print_progress, save_rows
 from bench.testbed import Testbed, exit_cleanly_on_signals
+from tests.harness.release.releases import RELEASED
 
 LATEST: Final = ROOT / "build" / "bench" / "release.json"
 IDLE: Final = "idle"
@@ -30,6 +32,7 @@ ACTIVE: Final[dict[str, Callable[[Extent], Iterable[Row]]]] = {
     "checks": measure_health_checks,
     "list": paths.measure_listing,
     "read": paths.measure_reads,
+    "creates": paths.measure_creates,
     "rotation": paths.measure_rotation,
     "failover": paths.measure_failover,
 }
@@ -43,7 +46,10 @@ def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
         engines = IDLE_ROWS if IDLE in names and extent.idle_s else ()
         if IDLE in names and not engines:
             yield from map(Row.too_short, IDLE_ROWS.values())
-        idling = {engine: stack.enter_context(start_testbeds(engine)) for engine in engines}
+        idling = {
+            engine: stack.enter_context(start_testbeds(extent.earlier, engine))
+            for engine in engines
+        }
         pids = [
             pid
             for sides in idling.values()
@@ -61,7 +67,7 @@ def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
             if daily_mb[-1] == [0]:
                 yield Row.missing(IDLE_ROWS[engine], "set TMPDIR to a directory on a disk")
             else:
-                yield compare(IDLE_ROWS[engine], idle.UNIT, daily_mb)
+                yield compare(extent.earlier, IDLE_ROWS[engine], idle.UNIT, daily_mb)
 
 
 def _list_manager_pids(testbed: Testbed) -> list[int]:
@@ -73,13 +79,16 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="make bench-release", description=__doc__.partition("\n")[0]
     )
+    releases = {release.name: release for release in RELEASED}
+    parser.add_argument("--release", choices=releases, default=FULL.earlier.name)
     parser.add_argument("--full", action="store_true", help="use the sizes of the targets")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
     options = parser.parse_args(arguments)
     if unknown := set(options.names) - set(NAMES):
         parser.error(f"no such measurement: {min(unknown)}; there are {', '.join(NAMES)}")
+    extent = replace(FULL if options.full else SHORT, earlier=releases[options.release])
     rows: list[Row] = []
-    for row in measure(options.names or NAMES, FULL if options.full else SHORT):
+    for row in measure(options.names or NAMES, extent):
         rows.append(row)
         print_progress(row)
         save_rows(rows, LATEST)  # so that an interrupted run keeps its results

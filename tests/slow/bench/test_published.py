@@ -25,6 +25,7 @@ from bench.published import (
 from bench.release.sides import compare
 from bench.rows import Row, as_table
 from bench.summary import NOT_MEASURED
+from tests.harness.release.releases import V4
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -106,8 +107,8 @@ def test_benchmark_page_shows_every_missed_target():
 
 def test_release_comparison_shows_old_and_new_measurements_and_flags_a_missed_target():
     rows = [
-        compare(targets.RESIDENT, "MB", [[95], [100]]),
-        compare(targets.FAILOVER, "ms", [[500], [1_000]]),
+        compare(V4, targets.RESIDENT, "MB", [[95], [100]]),
+        compare(V4, targets.FAILOVER, "ms", [[500], [1_000]]),
     ]
     assert as_table(rows).splitlines()[2:] == [
         f"| {targets.RESIDENT} | 0.95 | 1 | ≤ 0.9: **missed** | 95 MB; 0.4.0: 100 MB |",
