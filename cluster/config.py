@@ -97,6 +97,9 @@ class Config:
     """A command that receives each scheduled backup on its standard input, to store it elsewhere.
     `{name}` in the command is replaced by the file's name. It runs without a shell, with PATH as
     its only environment variable, for at most an hour."""
+    backup_reminder: str = "on"
+    """"off" stops `status` from reporting values that are in no backup, as a temporary cluster or
+    a lab needs none."""
     log_format: str = "json"
     """"json" or "text"."""
 
@@ -185,7 +188,7 @@ def load(file: Path | None, overrides: Mapping[str, str | None]) -> Config:
     if missing:
         raise InvalidRequest(f"set {' and '.join(missing)} (flags or configuration file)")
     missing = sorted({"backup_every", "backup_directory"} - settings.keys())
-    if missing and any(key.startswith("backup_") for key in settings):
+    if missing and any(key.startswith("backup_") for key in settings.keys() - {"backup_reminder"}):
         raise InvalidRequest(f"scheduled backups need {' and '.join(missing)} too")
     if {"unlock_command", "unlock_key_file"} <= settings.keys():
         raise InvalidRequest("set unlock_command or unlock_key_file, not both")
@@ -343,4 +346,6 @@ def _parse_setting(key: str, value: str) -> object:
         return _READERS[key](value)
     if key == "log_format" and value not in {"json", "text"}:
         raise InvalidRequest("log_format is json or text")
+    if key == "backup_reminder" and value not in {"on", "off"}:
+        raise InvalidRequest("backup_reminder is on or off")
     return value

@@ -226,16 +226,17 @@ class Backups:
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
         """Record that a client has saved a backup.
 
-        After the cluster's keys change, `strongroom status` warns that a new backup is needed. This
-        call clears the warning if the saved backup has the current keys.
+        After keys or values change, `strongroom status` warns that a new backup is needed. This
+        call clears the warning if the saved backup has the current keys and values.
 
         Returns the key types, such as "root key", that still need a backup. Raises
-        PermissionDenied.
+        PermissionDenied and InvalidRequest.
         """
         entry = self.requests.check(principal, Action.BACKUP_CREATE, _STORE)
         store = self.requests.store
         stored = msgspec.structs.replace(entry, detail="stored")
-        await due.record_backup(store, body.keys, (stored,))
+        revision = Revision.parse(body.revision) if body.revision else None
+        await due.record_backup(store, body.keys, (stored,), revision)
         return {"changed": due.list_changed_keys(store)}
 
     def _check_base(self, base: Base) -> None:
@@ -271,7 +272,8 @@ class Backups:
             self._check_base(base)
         snapshot = _Snapshot.of(store)
         cluster, root_key = store.cluster, store.root_key
-        keys, is_due = due.digest_keys(store), bool(due.list_changed_keys(store))
+        keys = due.digest_keys(store)
+        is_due = bool(due.list_changed_keys(store)) or due.has_unsaved_values(store)
         exports, exported = await self._select_exports(snapshot, base)
         count = len(snapshot.records) + len(snapshot.values)
         revision = snapshot.revision if is_confirmed else snapshot.find_last_write()

@@ -1,4 +1,4 @@
-"""Decides whether a new backup is needed because encryption keys or CAs have changed.
+"""Decides whether a new backup is needed, because keys, CAs or values have changed.
 
 New keys cannot decrypt an old backup, while removed keys still can. And after a CA rotation, nodes
 would not trust a cluster restored from an old backup.
@@ -6,6 +6,9 @@ would not trust a cluster restored from an old backup.
 When a backup is saved, the store records digests of the keys (since store format 3). A new backup
 is due once the current digests differ. So code that changes a key does not have to report the
 change.
+
+A backup is also the only way back to a destroyed value. So the store records the backup's revision
+too, and every value that was written after that revision counts as unsaved.
 """
 
 import asyncio
@@ -19,6 +22,7 @@ from strongroom.cluster.control.rules.findings import about, weak
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.seal import aead
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerState, RootKeyStep
@@ -30,6 +34,8 @@ CREATE_ONE: Final = "create one with `strongroom backup create DIRECTORY`"
 
 POLL_S: Final = 30.0
 _DIGEST_BYTES: Final = 8
+_REVISION: Final = "revision"
+"""The entry of `backed_up_keys` that has the last backup's revision. Older managers ignore it."""
 
 
 def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
@@ -77,31 +83,64 @@ def list_changed_keys(store: SealedStore) -> list[str]:
     return [name for name, digest in present.items() if saved.get(name, digest) != digest]
 
 
-def findings(store: SealedStore) -> Iterator[Finding]:
-    """Yield a warning for `strongroom status` if keys have changed since the last backup."""
-    changed = list_changed_keys(store)
-    if not changed:
+def has_unsaved_values(store: SealedStore) -> bool:
+    """Return whether the value of a secret or config is newer than the last recorded backup.
+
+    The result is False in a store format that cannot record backups. It is also False during a
+    rotation of the root key, which rewrites every value.
+    """
+    view = store.view
+    if not view.can_store("cluster.backed_up_keys") or is_replacing_root_key(store):
+        return False
+    saved_through = 0
+    if recorded := store.cluster.backed_up_keys.get(_REVISION):
+        incarnation, number = Revision.parse(recorded)
+        # After a restore or a migration, revisions are counted from the beginning again.
+        saved_through = number if incarnation == store.incarnation else 0
+    return any(row.mod_revision > saved_through for row in view.secret_values.rows.values())
+
+
+def findings(store: SealedStore, *, with_values: bool) -> Iterator[Finding]:
+    """Yield a warning for `strongroom status` if keys have changed since the last backup.
+
+    With `with_values`, newer values cause a warning too, unless a schedule will save them.
+    """
+    scheduled = [
+        manager.name
+        for manager in (stored.record for stored in store.view.managers.values())
+        if manager.state is ManagerState.ACTIVE and manager.backup and not manager.backup.error
+    ]
+    if changed := list_changed_keys(store):
+        problem = f"a backup is due, because these changed since the last one: {', '.join(changed)}"
+    elif with_values and not scheduled and has_unsaved_values(store):
+        problem = "some values are in no recorded backup, so a mistake can destroy them for good"
+    else:
         return
     then = CREATE_ONE
-    for stored in store.view.managers.values():
-        manager = stored.record
-        if manager.state is ManagerState.ACTIVE and manager.backup and not manager.backup.error:
-            then = f"manager {manager.name} creates one by its schedule, if it is running"
-    problem = f"a backup is due, because these changed since the last one: {', '.join(changed)}"
+    if scheduled:
+        then = f"manager {scheduled[-1]} creates one by its schedule, if it is running"
     yield weak(Code.BACKUP_DUE, problem, about("cluster"), step=then)
 
 
-async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, ...] = ()) -> None:
+async def record_backup(
+    store: SealedStore,
+    keys: str,
+    audit: tuple[AuditEntry, ...] = (),
+    revision: Revision | None = None,
+) -> None:
     """Record in the store that a backup with the cluster's current keys has been saved.
 
     `keys` is the key digest from the backup's header. If the cluster's keys have changed since the
     backup, nothing is written. The entries in `audit` are added to the audit log in the same write.
-    Errors of the store propagate.
+    Without the backup's `revision`, the recorded revision stays. Errors of the store propagate.
     """
 
     def decide(view: View) -> Write | None:
         present = digest_keys_by_type(store)
-        return _save(view, present, audit) if _combine(present) == keys else None
+        if _combine(present) != keys:
+            return None
+        values = {} if revision is None else {_REVISION: str(revision)}
+        return _save(view, store.cluster.backed_up_keys | present | values, audit)
 
     await store.update(decide)
 

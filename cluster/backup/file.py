@@ -113,7 +113,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     keys: str = ""
     """A digest of the cluster's keys and CAs, used to detect later changes (`backup.due`)."""
     due: bool = False
-    """Whether this backup was due because the cluster's keys changed after the last backup.
+    """Whether this backup was due because keys or values changed after the last backup.
 
     If so, the client should tell the manager once it has saved this backup. The manager then stops
     warning that a backup is needed.

@@ -98,6 +98,7 @@ class Lab:
             *("--peer-listen", layout.address(name, 5)),
             *self.storage.manager_flags,
             *("--hook-directory", str(layout.hooks)),
+            *("--backup-reminder", "off"),
         ]
 
     def start_managers(self, *names: str) -> None:

@@ -59,7 +59,9 @@ def create_backup(args: Namespace) -> CreatedBackup:
     ):
         head, audit_records = _receive(response.chunks(), write)
     if head.due:
-        _report_stored(connection, head)
+        # The small cluster's script tests a key with such a backup, and then throws it away.
+        may_be_discarded = name == "-" and args.admin_socket is not None
+        _report_stored(connection, head, with_values=not may_be_discarded)
     if head.without_quorum:
         warn(
             "this manager has no quorum, or its storage engine is full. The backup has what the "
@@ -133,10 +135,15 @@ def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
         ) from None
 
 
-def _report_stored(connection: Connection, head: Head) -> None:
+def _report_stored(connection: Connection, head: Head, *, with_values: bool) -> None:
     """Tell the manager that the backup was saved, so that `status` stops asking for a backup."""
+    keys_only = api.StoredBackup(keys=head.keys)
+    body = api.StoredBackup(keys=head.keys, revision=head.revision) if with_values else keys_only
     try:
-        due = connection.send(api.record_stored_backup(body=api.StoredBackup(keys=head.keys)))
+        try:
+            due = connection.send(api.record_stored_backup(body=body))
+        except errors.InvalidRequest:  # managers before 0.9.0 refuse `revision`
+            due = connection.send(api.record_stored_backup(body=keys_only))
     except (errors.ClusterError, TimeoutError):
         warn("the backup is complete, but `strongroom status` may still ask for one")
         return

@@ -127,6 +127,7 @@ _SETTINGS = (
         "COMMAND",
         "command that receives each scheduled backup on standard input, to store it elsewhere",
     ),
+    ("backup-reminder", "on|off", "let `status` report values that no backup has (default: on)"),
     ("log-format", "FORMAT", "log format: json or text (default: json)"),
 )
 

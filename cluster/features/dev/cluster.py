@@ -91,7 +91,7 @@ class DevCluster:
             )
             manager = ["manager", "run", "--name", DEV_MANAGER, "--advertise", processes.HOST]
             manager += ["--api-listen", api, "--join-listen", join, "--peer-listen", peer]
-            manager += ["--hook-directory", str(self._hook_directory)]
+            manager += ["--hook-directory", str(self._hook_directory), "--backup-reminder", "off"]
             self._spawn("manager", "strongroom", [*manager, "--log-format", "text"])
             self._spawn(
                 "agent", "strongroom.agent.features.dev.node", [NODE, join, *self._keep_alive]

@@ -303,7 +303,7 @@ class ClusterStatus:
             self._manager_findings(upgrade.live_managers(holders), engine.kind),
             self.clock_findings(),
             self._backup_findings(),
-            due.findings(self.store),
+            due.findings(self.store, with_values=self._reminds_of_values(principal)),
             self._engine_findings(engine, etcd_version),
             self._unlock_key_findings(),
             rights_findings.managers_that_would_stay_locked(view, principal),
@@ -412,6 +412,11 @@ class ClusterStatus:
                 _CLUSTER,
                 step=f"start with {first}",
             )
+
+    def _reminds_of_values(self, principal: policy.Principal) -> bool:
+        """Return whether to report unsaved values. Members of teams cannot create a backup."""
+        is_responsible = policy.sees_all(principal) or principal.role is policy.Role.LOCAL_ROOT
+        return is_responsible and self.config.backup_reminder == "on"
 
     def _backup_findings(self) -> Iterable[Finding]:
         for record in self._list_managers():

@@ -12,6 +12,8 @@ class StoredBackup(Body):
     """A client's confirmation that it has saved a backup."""
 
     keys: Annotated[str, Bounds(max_length=64)]
+    revision: Annotated[str, Bounds(max_length=100)] = ""
+    """The backup's revision. Without it, the backup's values do not count as saved."""
 
 
 class BackupsDue(TypedDict):
@@ -62,8 +64,8 @@ def create_backup(
 def record_stored_backup(*, body: StoredBackup) -> BackupsDue:
     """Record that the client has saved a backup.
 
-    `strongroom status` then stops warning that a backup is due. Copy the request's `keys` field
-    from the backup file's header.
+    `strongroom status` then stops warning that a backup is due. Copy the request's fields from the
+    backup file's header.
     """
 
 

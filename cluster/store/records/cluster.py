@@ -154,7 +154,8 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """Records which keys the cluster had at its last backup: one digest per type of key.
 
-    If the keys have changed since then, a new backup is due (see `cluster.backup.due`).
+    One more entry has that backup's revision. If keys or values have changed since then, a new
+    backup is due (see `cluster.backup.due`).
     """
     root_key_fresh: bool = False
     """Whether nobody has lost access since the last root key rotation began.
