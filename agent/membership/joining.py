@@ -41,7 +41,7 @@ from strongroom.cluster.protocol.responses import checked
 TRUST_ADVICE: Final = (
     "create a token with `strongroom node trust NAME`, and run `strongroom-agent trust` on the node"
 )
-_REJOIN_PAGE: Final = "docs/how-to/nodes.md#join-it-again"
+_REJOIN_PAGE: Final = "docs/how-to/undo.md#a-removed-node"
 REJOIN_ADVICE: Final = f"if the manager was reinstalled without a backup, see {_REJOIN_PAGE}"
 _PORTS: Final = range(1, 65_536)
 

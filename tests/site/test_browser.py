@@ -81,6 +81,8 @@ def search(tab, query):
         ("mTLS", "how-to/certificates"),
         ("RBAC", "how-to/teams"),
         ("unseal", "how-to/managers"),
+        ("undelete", "how-to/undo"),
+        ("by mistake", "how-to/undo"),
         ("high availability", "how-to/grow"),
         ("getting started", "tutorial/first-application"),
         pytest.param("How do I delete a secret?", "how-to/secrets", id="question-with-a-synonym"),

@@ -79,7 +79,10 @@ class ContentKind(Generic[R, Metadata]):
     def missing(self, name: str) -> errors.NotFound:
         """Return the error for a name that does not exist."""
         kind = self.record_kind.value
-        return self.not_found(f"there is no {kind} {name!r}; see `strongroom {kind} ls`")
+        return self.not_found(
+            f"there is no {kind} {name!r}; see `strongroom {kind} ls`, or if it was removed by "
+            "mistake, docs/how-to/undo.md#a-removed-secret"
+        )
 
     def resource(self, view: View, name: str) -> Resource:
         """Return the name and labels of a secret or config as a `Resource`, for an access check.

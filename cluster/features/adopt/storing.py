@@ -319,8 +319,8 @@ class Objects:
         if labels is None and not is_new:
             raise errors.NotFound(
                 f"the override needs {kind} {name}, which this cluster does not show you; check "
-                "--context, or restore a backup; while the original values are in the files, you "
-                "can also delete the override and begin again"
+                "--context, or see docs/how-to/undo.md#a-removed-secret; while the original values "
+                "are in the files, you can also delete the override and begin again"
             )
         if labels is not None and not is_owned(labels, self._adoption.owner):
             raise _foreign(kind, name)

@@ -3,7 +3,7 @@
 from argparse import Namespace
 
 from strongroom.cluster.cli.backups.backup import add_files, add_opening_key, opening_key
-from strongroom.cluster.cli.shared.arguments import Verbs
+from strongroom.cluster.cli.shared.arguments import Verbs, positive
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -22,6 +22,12 @@ def add_verbs(verbs: Verbs) -> None:
         "--secret",
         metavar="NAME",
         help="export only this secret; may be repeated (default: all secrets)",
+    )
+    export.add_argument(
+        "--version",
+        type=positive,
+        metavar="N",
+        help="export this version of one --secret (default: the version that was primary)",
     )
     export.add_argument(
         "--output",

@@ -1,4 +1,4 @@
-"""Reads the current values of secrets from a backup, for `strongroom backup export`.
+"""Reads the values of secrets from a backup, for `strongroom backup export`.
 
 No manager is needed. This grants no new access, because anyone with the backup's key can already
 decrypt the values. The whole backup is verified first, and the values are then decrypted one at a
@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import IntegrityError, NotFound
-from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
@@ -35,10 +35,11 @@ class SecretExport:
     """The secrets to export, keyed by the engine key under which each value is stored."""
 
     @classmethod
-    def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:
+    def choose(cls, backup: OpenBackup, names: Collection[str], version: int | None = None) -> Self:
         """Verify `backup`, and select the secrets in `names`, or all if `names` is empty.
 
-        Names are case-insensitive. Raises NotFound, and the errors of `Verification.run`.
+        Names are case-insensitive. `version` selects another version than the primary. Raises
+        NotFound, and the errors of `Verification.run`.
         """
         for _ in Verification(backup).run():
             pass
@@ -49,14 +50,15 @@ class SecretExport:
                 continue
             secret = decode(Kind.SECRET, backup.open_entry(sealed).plaintext)
             if isinstance(secret, SecretRecord) and (not wanted or secret.name.lower() in wanted):
-                record_id = value_id(SecretId(secret.id), secret.primary.number)
+                record_id = value_id(SecretId(secret.id), _choose_version(secret, version))
                 key = backup.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
                 chosen[key] = ChosenSecret(secret.name, secret.labels, secret.confined_to)
         found = {secret.name.lower() for secret in chosen.values()}
         if missing := [name for name in names if name.lower() not in found]:
             raise NotFound(
                 f"the backup has no secret {', '.join(missing)}; check the name, or use a newer "
-                "backup; nothing was exported"
+                "backup, or an earlier one if the secret was removed; nothing was exported; see "
+                "docs/how-to/undo.md#a-removed-secret"
             )
         if not chosen:
             raise NotFound("the backup has no secrets; use a newer backup")
@@ -72,3 +74,17 @@ class SecretExport:
                     yield secret, record.value
         if left:
             raise IntegrityError("the backup lacks the value of a secret; use an earlier backup")
+
+
+def _choose_version(secret: SecretRecord, wanted: int | None) -> VersionNumber:
+    """Return `wanted`, or the primary's number. Raises NotFound if the value is not stored."""
+    if wanted is None:
+        return secret.primary.number
+    kept = [version.number for version in secret.versions if not version.destroyed]
+    if wanted not in kept:
+        raise NotFound(
+            f"the backup has no value for version {wanted} of secret {secret.name}, only for "
+            f"{', '.join(map(str, kept))}; nothing was exported; see "
+            "docs/how-to/undo.md#a-wrong-value"
+        )
+    return VersionNumber(wanted)

@@ -39,6 +39,8 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
     if args.raw and not (to_pipe and len(args.secret) == 1):
         wrong = "--raw writes one value to a pipe; name one --secret, and leave out --output"
         return complain(wrong, ExitCode.USAGE)
+    if args.version is not None and len(args.secret) != 1:
+        return complain("--version belongs to one secret; name one --secret", ExitCode.USAGE)
     names = [check_name(name) for name in args.secret]
     check_standard_input(*args.files, args.unlock_key_file, args.recovery_key_file)
     with ExitStack() as stack:
@@ -50,7 +52,8 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
             raise InvalidRequest("pass --unlock-key-file or --recovery-key-file")
         paths = stack.enter_context(backup_files(args.files))
         with waiting_for("the backup to be read"):
-            export = SecretExport.choose(OpenBackup.open(paths[0], key, *paths[1:]), names)
+            backup = OpenBackup.open(paths[0], key, *paths[1:])
+            export = SecretExport.choose(backup, names, args.version)
         secrets = (
             export_format.ExportedSecret(
                 secret.name, secret.labels, value.reveal(), secret.confined_to

@@ -102,7 +102,7 @@ ELSEWHERE: Final = {
     ("teams#remove-somebody-who-left", ""): "tests/processes/e2e/test_somebody_leaves.py",
     ("managers#split-an-unlock-key", ""): "tests/systems/other_software/test_split_unlock_key.py",
     ("managers#unlock-keys", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
-    ("managers#the-unlock-key-is-lost", "strongroom"): "tests/slow/simulated/test_unlock_keys.py",
+    ("undo", ""): "tests/processes/e2e/test_undo.py",
     ("sign-on#connect-a-provider", "strongroom"): "tests/processes/e2e/test_sign_on.py",
     ("sign-on#active-directory", ""): "tests/servers/features/sign_on/ldap/test_presets.py",
     ("sign-on#connect-ldap-or-active-directory", "strongroom"): "tests/processes/e2e/test_ldap.py",

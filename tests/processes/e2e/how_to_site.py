@@ -118,7 +118,8 @@ def _join_manager(machine: Machine, setup: str) -> None:
         machine, f"strongroom manager run --name {machine.name} --advertise {machine.address}"
     )
     join = setup.replace(f"{SETUP} --role manager --name m2", "strongroom join")
-    run_documented_command(machine, join.replace("m2", machine.name))
+    key = (machine.home / "unlock.key").read_bytes()
+    run_documented_command(machine, join.replace("m2", machine.name), stdin=key)
 
 
 def create_single_manager_site(home: Path) -> MachineNetwork:

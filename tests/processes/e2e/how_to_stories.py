@@ -122,15 +122,15 @@ STORIES: Final = {
     "services#health-checks": Story(_create_checked_service),
     "nodes#lost-or-stolen": Story(
         _add_operator_eve,
-        node="n3",
-        continues_in=("nodes#when-no-operator-gets-through", "nodes#join-it-again"),
-        before={3: lambda site: site["n3"].end("strongroom-agent run")},
+        continues_in=("nodes#when-no-operator-gets-through",),
     ),
     "audit#read-the-audit": Story(
         _create_audit_entry, instead={"REQUEST-ID": _fetch_failed_request_id}
     ),
     "managers#replace-a-manager": Story(
-        _destroy_third_manager, on_m3=("strongroom manager run", "strongroom join")
+        _destroy_third_manager,
+        on_m3=("strongroom manager run", "strongroom join"),
+        stdin="unlock.key",
     ),
     "grow#roll-out-safely": Story(
         _create_checked_service,

@@ -128,7 +128,8 @@ def test_documented_commands_for_exporting_secrets_return_the_stored_values(site
     ):
         line = command.replace("/dev/shm/exported", memory)
         line = line.replace(" exec ", f" exec --run-dir {site.agent.run_dir} ")
-        done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
+        script = f"PATH={SCRIPTS}:$PATH; {{ {line}; }} < unlock.key"
+        done = admin.run_program("bash", "-o", "pipefail", "-c", script)
         assert done.code == 0, (command, done)
         printed["public" if "--public-key" in command else command.split()[0]] = done.stdout
     assert "admin-password" in printed["ls"].split()

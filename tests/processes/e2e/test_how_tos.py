@@ -89,7 +89,7 @@ def test_commands_in_the_how_to_guides_succeed_unless_they_are_meant_to_fail(
         if command.startswith("export "):
             line += " && "
             continue
-        on_node = command.startswith(("strongroom-agent", "rm -r /var/lib/strongroom-agent"))
+        on_node = command.startswith("strongroom-agent")
         stdin = (site.home / story.stdin).read_bytes() if story.stdin else b""
         manager = "m3" if command.startswith(story.on_m3) else "m1"
         run_documented_command(site[story.node if on_node else manager], line, codes, stdin)

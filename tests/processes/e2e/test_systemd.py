@@ -47,7 +47,8 @@ def test_manager_unlocks_with_a_tpm_encrypted_systemd_credential(base: Path) -> 
         str(base / "unlock-key.cred"),
         str(base / "key"),
     )
-    encrypt = encrypt.replace("/etc/strongroom/unlock-key.cred", sealed).replace("unlock.key", key)
+    encrypt = encrypt.replace("/etc/strongroom/unlock-key.cred", sealed)
+    encrypt = encrypt.replace("/mnt/usb/unlock.key", key)
     shell, socket = CommandLine(base / "shell"), f"{base}/sockets/admin.sock"
     host_key = {"SYSTEMD_CREDENTIAL_SECRET": str(base / "host.key")}
     with (

@@ -75,7 +75,7 @@ def _run_command(admin: CommandLine, command: str, new: ManagerProcess, agent: A
         words += ["--admin-socket", str(new.admin_socket)]
     if program == "strongroom-agent":
         words += ["--data-dir", str(agent.data_dir)]
-    return admin.ok(*words, program=program)
+    return admin.ok(*words, program=program, stdin=(admin.home / "unlock.key").read_bytes())
 
 
 def _is_issued_by(chain: bytes, anchors: bytes) -> bool:

@@ -243,18 +243,6 @@ def test_stopped_node_is_reported_down_and_catches_up_after_restart(machine: Mac
     wait_until(lambda: machine.run(READ).stdout == b"two", "the node has the new version")
 
 
-@pytest.mark.needs_root
-def test_documented_steps_restore_access_after_the_last_admin_is_removed(machine: Machine) -> None:
-    here = "no-admin-is-left"
-    machine.ok("strongroom operator rm admin")
-    refusal = require_quote(here, "the certificate is missing or not accepted")
-    assert refusal in capture_output(machine, "strongroom status")
-    for command in read_page_commands(f"troubleshoot#{here}"):
-        machine.ok(command)
-    machine.ok("strongroom secret rotate db", b"two")
-    assert machine.ok(READ) == "two"
-
-
 def restart_later(machine: Machine, days: int) -> str:
     """Restart and unlock the manager with its clock `days` days in the future.
 

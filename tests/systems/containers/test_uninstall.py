@@ -106,7 +106,7 @@ def test_compose_project_keeps_its_rotated_password_after_strongroom_is_uninstal
     shop = Shop(LAB)
     (hook,) = re.findall(r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks"))
     shop.write("shop.toml", hook)
-    shop.type("ln -s mnt/usb/unlock.key ../unlock.key", "docker compose up -d")
+    shop.type("docker compose up -d")
     before = take_inventory()
     shop.type(*read_start_commands(), directory=LAB)
     shop.type(*read_section_commands("adopt#plan-and-apply")[1:])

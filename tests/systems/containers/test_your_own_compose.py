@@ -367,7 +367,7 @@ def test_compose_adopt_via_cli_wrapper_reads_shell_variables_and_an_external_env
     start = "cd ~/adopted; export PATH=~/newer:$PATH SHELL_TOKEN=from-the-shell PYTHONPATH=.\n"
     run_successfully(start + "\n".join(read_page_commands("adopt#plan-and-apply")))
     removal = "\n".join(read_page_commands("adopt#remove-the-originals"))
-    run_successfully(start + removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
+    run_successfully(start + removal)
     app = find_container("app", "adopted")
     assert run_successfully(f"docker logs {app}") == "from-the-shell from-outside\n"
     assert "from-the-shell" not in run_successfully(f"docker inspect {app}")

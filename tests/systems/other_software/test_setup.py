@@ -517,6 +517,8 @@ def test_documented_commands_set_up_three_managers_and_two_nodes(venv, engine):
 
 
 def join(first, machine, command, *, with_kills):
+    # A killed run cannot be given a key at its prompt. test_setup_keys.py joins with `-`.
+    command = command.replace("--unlock-key-file -", "--unlock-key-file unlock.key")
     for file in re.findall(r"-file (\S+)", command):
         machine.ok(f"umask 077; cat > {file}", first.run(f"sudo cat {file}").stdout)
     if with_kills:

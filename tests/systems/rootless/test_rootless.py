@@ -22,6 +22,7 @@ README = (ROOT / "README.md").read_text()
 DEMO, LAB = re.findall(r"(?m)^docker compose run .*$", README)
 (ANY_ENGINE,) = re.findall(r"With rootless Docker.*? run `(.*?)`", README)
 (SMALL_CLUSTER,) = re.findall(r"(?m)^packaging/small-cluster/small-cluster start .*$", README)
+SMALL_CLUSTER = SMALL_CLUSTER.replace("/mnt/usb", "~")  # this user has no USB stick
 *_, BOARD, _, LESSON, _ = read_page_commands("teach-a-class")
 SMALL_SETTINGS = "docs/examples/compose/.env"
 WITHOUT_INFO = '[ "$1" = info ] || exec /usr/bin/docker "$@"'

@@ -114,6 +114,11 @@ class Owner:
             content = source.run(f"sudo cat {file}").stdout
             target.ok(f"umask 077; cat > $(basename {file})", content)
 
+    @staticmethod
+    def name_key_file(command):
+        """Let `command` read the file of `copy_unlock_key`, as `type` cannot paste a key."""
+        return command.replace("--unlock-key-file -", "--unlock-key-file unlock.key")
+
     def copy_unlock_key(self, target):
         key = self.unlock_key or self.desk.ok("sudo cat /root/unlock.key")
         target.ok("umask 077; cat > unlock.key", key.encode())

@@ -142,7 +142,7 @@ def growth_to_three_managers(owner):
         machine = owner.add_machine(f"m{number}", f"10.0.0.{number}")
         owner.copy(m1, machine, f"m{number}.token")
         owner.copy_unlock_key(machine)
-        owner.type(machine, join.replace("m2", machine.name))
+        owner.type(machine, owner.name_key_file(join.replace("m2", machine.name)))
         owner.install_hook(machine)
     assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]
 
@@ -167,9 +167,8 @@ def a_restore_onto_a_new_machine(owner):
     owner.copy_unlock_key(new)
     for name in owner.machines.keys() & {"m1", "m2", "m3"}:
         owner.machines.pop(name).power_off()
-    printed = owner.type(
-        new, read_page_commands("backup#restore")[0].replace("FILE", "last.backup")
-    )
+    restore = read_page_commands("backup#restore")[0].replace("FILE", "last.backup")
+    printed = owner.type(new, owner.name_key_file(restore))
     owner.install_hook(new)
     (repoint,) = re.findall("`(sudo .* --manager HOST)`", printed)
     if "n1" in owner.machines:

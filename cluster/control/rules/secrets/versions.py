@@ -599,11 +599,14 @@ def _find_rollback_default(secret: secrets.SecretRecord) -> secrets.SecretVersio
 def _explain_destroyed(secret: secrets.SecretRecord, number: int) -> str:
     advice = "rotate to a new value"
     if not may_have_revoked(secret):
-        advice += (
-            f", or roll back to a version that `strongroom secret versions {secret.name}` shows "
-            "as kept"
+        advice = (
+            "take it from a backup, or roll back to a version that "
+            f"`strongroom secret versions {secret.name}` shows as kept"
         )
-    return f"the value of version {number} of secret {secret.name!r} is destroyed; {advice}"
+    return (
+        f"the value of version {number} of secret {secret.name!r} is destroyed; {advice}; see "
+        "docs/how-to/undo.md#a-wrong-value"
+    )
 
 
 def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
