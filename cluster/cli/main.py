@@ -8,15 +8,18 @@ the requested command is imported.
 import atexit
 import gc
 import sys
-from argparse import SUPPRESS, Namespace
+from argparse import SUPPRESS, ArgumentParser, Namespace
 from collections.abc import Sequence
+from contextvars import copy_context
 from importlib import import_module
 from typing import Final, Protocol, cast
 
 from strongroom import __version__
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
-from strongroom.cluster.client.output import PRINTS_JSON, ExitCode, complain, open_streams
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, choose_flag, choose_placeholder
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.output import PRINTS_JSON, ExitCode, complain, open_streams, warn
 from strongroom.cluster.host import entry_point
 from strongroom.cluster.protocol.dumps import forbid_dumps
 
@@ -139,7 +142,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Python would search all objects for cycles at the exit, which takes a tenth of a command.
         atexit.register(gc.freeze)
     words = list(sys.argv[1:] if argv is None else argv)
-    return entry_point.run(lambda: _run(words), _explain, owns_process=argv is None)
+    # In a copy, so that one command's settings do not reach the next in the same process.
+    return copy_context().run(
+        entry_point.run, lambda: _run(words), _explain, owns_process=argv is None
+    )
 
 
 def _run(words: list[str]) -> int:
@@ -175,6 +181,7 @@ def _dispatch(words: list[str]) -> int:
         words = [*words[1:], "--help"]
     if any(word.startswith(_COMMON_FLAGS) for word in words[:2]):
         words = _reordered(words)
+    _note_cluster_flag(words)
     if not words or words[0] not in COMMANDS:
         words = _parse_front(words, given)
     if sys.platform != "linux":
@@ -189,8 +196,24 @@ def _dispatch(words: list[str]) -> int:
     if words[0] in {"dev", "ui"} or words[:2] == ["manager", "run"]:
         entry_point.restore_sigterm()
     PRINTS_JSON.set(getattr(args, "format", None) == "json")
+    if args.context == "":
+        warn("--context is empty, so it chooses no cluster; check the variable that you gave it")
     code: int | None = args.run(args)
     return ExitCode.DONE if code is None else code
+
+
+def _note_cluster_flag(words: list[str]) -> None:
+    """Read the flags that choose the cluster ahead of the rest, since usage errors advise too."""
+    parser = ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--context", nargs="?")
+    parser.add_argument("--admin-socket", nargs="?", const=DEFAULT_ADMIN_SOCKET)
+    flags, rest = parser.parse_known_args(words)
+    if rest[:1] == ["join"] or rest[:2] in (["operator", "enrol"], ["operator", "login"]):
+        # The manager or context that their flags name does not belong to the cluster yet.
+        flag = choose_placeholder()._replace(admin_socket=flags.admin_socket, is_outside=True)
+    else:
+        flag = choose_flag(flags.context, flags.admin_socket)
+    CLUSTER_FLAG.set(flag)
 
 
 def _reordered(words: list[str]) -> list[str]:

@@ -4,7 +4,6 @@ Managers before 0.5.0 describe a problem only in the single text field `why`, wh
 unchanged.
 """
 
-import shlex
 from collections.abc import Iterable
 from typing import Final
 
@@ -13,9 +12,6 @@ from strongroom.cluster.protocol.api.status import ClusterSummary, Finding
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
-PROGRAM: Final = "strongroom "
-_ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
-"""The commands that work on the local machine, and so are suggested without `--context`."""
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """The object types whose problems `status` lists first, as they often cause other problems."""
 _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
@@ -72,12 +68,3 @@ def describe_problem(finding: Finding) -> str:
 def capitalise(text: str) -> str:
     """Return a text with a capital first letter."""
     return text[:1].upper() + text[1:]
-
-
-def add_context(line: str, context: str | None) -> str:
-    """Insert `--context` into a suggested command, if `context` is set and the command uses it."""
-    verb = line.removeprefix(PROGRAM).partition(" ")[0]
-    is_local = verb in _ON_A_MACHINE or " --admin-socket" in line
-    if context is None or not line.startswith(PROGRAM) or is_local:
-        return line
-    return f"{PROGRAM}--context {shlex.quote(context)} {line.removeprefix(PROGRAM)}"

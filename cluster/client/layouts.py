@@ -10,6 +10,7 @@ from argparse import Namespace
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import TypeAlias, TypeVar
 
+from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import cell, is_for_people, print_json, print_table, say
 from strongroom.cluster.protocol.printable import printable
 
@@ -102,4 +103,4 @@ def _print_fields(
             sys.stdout.write(f"{heading}\n")
             _print_fields(value, indent + "  ")
         else:
-            sys.stdout.write(f"{heading} {printable(cell(value))}\n")
+            sys.stdout.write(f"{heading} {printable(add_flag(cell(value)))}\n")

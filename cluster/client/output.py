@@ -2,7 +2,7 @@
 
 Text from a manager passes through `printable` before it reaches a terminal, so that a compromised
 node cannot send control sequences to the operator's terminal. No response contains a secret's
-value.
+value. Each suggested command gets the flag that names its cluster here (`cluster_flag`).
 """
 
 import io
@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from enum import IntEnum
 from typing import Final
 
+from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.protocol.printable import fit_error, printable, terminal_width
 
 SILENT_S: Final = 2.0
@@ -71,14 +72,14 @@ def complain(message: str, code: ExitCode = ExitCode.FAILED) -> ExitCode:
 def print_problem(message: str) -> None:
     """Print an error, or one of its reasons: wrapped on a terminal, and otherwise as one line."""
     clear_progress()
-    line = f"strongroom: {printable(message)}"
+    line = f"strongroom: {printable(add_flag(message))}"
     is_beside_json = PRINTS_JSON.get() and sys.stdout is not None and sys.stdout.isatty()
     sys.stderr.write(f"{line}\n" if is_beside_json else fit_error(line, sys.stderr))
 
 
 def warn(message: str) -> None:
     """Print a line on standard error. If it is too long for a terminal, wrap it like an error."""
-    line = f"strongroom: {printable(message)}"
+    line = f"strongroom: {printable(add_flag(message))}"
     if sys.stderr.isatty() and len(line) > terminal_width(sys.stderr):
         print_problem(message)
     else:
@@ -89,7 +90,7 @@ def warn(message: str) -> None:
 def say(line: str) -> None:
     """Print a line of the result and flush it, so that progress also shows in a log or a pipe."""
     clear_progress()
-    sys.stdout.write(f"{printable(line)}\n")
+    sys.stdout.write(f"{printable(line if PRINTS_JSON.get() else add_flag(line))}\n")
     sys.stdout.flush()
 
 
@@ -202,9 +203,9 @@ def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], indent: 
 
 
 def _printable_row(row: Sequence[str]) -> Sequence[str]:
-    if "".join(row).isprintable():
+    if (joined := "".join(row)).isprintable() and "strongroom " not in joined:
         return row
-    return [printable(text) for text in row]
+    return [printable(add_flag(text)) for text in row]
 
 
 def cell(value: object) -> str:

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import clear_progress
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import printable, terminal_width
@@ -91,7 +92,7 @@ def write_line(*parts: str | Span) -> None:
     is_coloured = not os.environ.get("NO_COLOR") and os.environ.get("TERM", "") not in {"", "dumb"}
     line = ""
     for text, tone in map(_as_span, parts):
-        safe = printable(text)
+        safe = printable(add_flag(text))
         line += f"\x1b[{tone}m{safe}\x1b[0m" if is_coloured and tone and safe else safe
     clear_progress()
     sys.stdout.write(f"{line.rstrip(' ')}\n")
@@ -108,7 +109,7 @@ def write_wrapped(*parts: str | Span, first: str | Span = "", indent: str | None
     width = screen_width()
     line, gap = [_as_span(first)], ""
     for text, tone in map(_as_span, parts):
-        for word in _WORD.findall(text):
+        for word in _WORD.findall(add_flag(text)):
             if gap and used + text_width(gap + word) > width:
                 write_line(*line)
                 line, used, gap = [Span(indent)], len(indent), ""

@@ -19,6 +19,7 @@ from itertools import groupby
 from typing import Final
 
 from strongroom.cluster.client import readable, terminal
+from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.host.system import Clock
 
@@ -124,7 +125,7 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
         case str() if TIME.fullmatch(value):
             return readable.relative_time(value, Clock().now_s())
         case str():
-            return _PERSON.sub(lambda found: readable.who(found[0]), value)
+            return _PERSON.sub(lambda found: readable.who(found[0]), add_flag(value))
         case int() | float() if heading.endswith(" S"):
             return readable.duration(value)
         case int() if heading in {"SIZE", "BYTES"}:

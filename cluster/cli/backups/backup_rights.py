@@ -52,9 +52,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
         set_api_handler(verb, run, admin_socket=True)
 
 
-def print_rights(
-    args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
-) -> None:
+def print_rights(args: Namespace, rights: "Sequence[Right]") -> None:
     """Print the access rights that wait for an admin's confirmation after a restore.
 
     In text format, each right is followed by the command that enables it again.
@@ -64,7 +62,7 @@ def print_rights(
     if args.format == "json" and not args.quiet:
         print_json(rights)
         return
-    commands = PrintedCommands(args.context, admin_socket, for_people=is_for_people(args))
+    commands = PrintedCommands(for_people=is_for_people(args))
     for right in rights:
         if args.quiet:
             say(right["id"])
@@ -76,7 +74,7 @@ def _list(args: Namespace) -> None:
     from strongroom.cluster.protocol.api import rights as api
 
     rights = connect(args).send(api.list_waiting_rights())["rights"]
-    print_rights(args, rights, args.admin_socket)
+    print_rights(args, rights)
     if not rights and not args.quiet:
         warn("no right waits for admission")
 

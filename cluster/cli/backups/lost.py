@@ -157,7 +157,7 @@ def _list(args: Namespace, connection: Connection) -> None:
     has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
     if found.get("paused") and not has_started:
         _explain_pause(found)
-    advise_on_old_passwords(found.get("old_passwords", []), getattr(args, "context", None))
+    advise_on_old_passwords(found.get("old_passwords", []))
 
 
 def _explain_pause(found: api.LostList) -> None:

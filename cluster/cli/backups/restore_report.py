@@ -10,6 +10,13 @@ from argparse import Namespace
 from collections.abc import Sequence
 
 from strongroom.cluster.cli.shared.printed_commands import PrintedCommands, choose_free_name
+from strongroom.cluster.client.cluster_flag import (
+    CLUSTER_FLAG,
+    add_flag,
+    choose_flag,
+    choose_flag_for_new,
+    choose_placeholder,
+)
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.credentials import advise_moving_key
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
@@ -34,6 +41,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
     The commands give the backup's nodes and operators access again. `as_of` says when the backup
     was made. `context` is the name of the new context for the restored cluster.
     """
+    CLUSTER_FLAG.set(choose_flag_for_new(context))
     say(f"the cluster of {as_of} is restored")
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
@@ -45,7 +53,10 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
         "backup. Do not admit those, and evict compromised nodes again. Before you admit nodes, "
         "repeat any later --reserve and --confine; see docs/how-to/backup.md#restore"
     )
-    commands = _select_context(context)
+    settings, commands = read_settings(), PrintedCommands(for_people=sys.stdout.isatty())
+    # STRONGROOM_CONTEXT would override `context use`.
+    if settings.context in {None, context} and not ContextFiles(settings).is_default(context):
+        commands.show(["context", "use", context])
     commands.show_rights(result.get("rights", []))
     if args.new_authorities:
         _print_trust_steps(commands, result)
@@ -69,9 +80,8 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     say("all join tokens are removed")
     # Also without --await-admission, every admin may still wait from an earlier recovery.
     as_root = not operators or any(right["kind"] == "operator" for right in rights)
-    commands = PrintedCommands(
-        None, admin_socket if as_root else None, for_people=sys.stdout.isatty()
-    )
+    commands = PrintedCommands(for_people=sys.stdout.isatty())
+    CLUSTER_FLAG.set(choose_flag(None, admin_socket) if as_root else choose_placeholder())
     if rights:
         who = "root on this machine" if as_root else "an admin"
         say(f"as {who}, admit the rights that were not removed on the lost managers:")
@@ -88,7 +98,7 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
         warn(f"the lost managers' disks have the root key; run `{rotate}`")
 
 
-def advise_on_old_passwords(names: Sequence[str], context: str | None = None) -> None:
+def advise_on_old_passwords(names: Sequence[str]) -> None:
     """Warn that restored passwords may be outdated, and print the commands that rotate them."""
     if names:
         warn(
@@ -97,25 +107,8 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
             "pause with `strongroom backup lost --resume`. Then run:"
         )
     for name in names:
-        words = ("secret", "rotate", cell(name), "--generate")
-        sys.stderr.write(f"  {PrintedCommands(context).format(words)}\n")
-
-
-def _select_context(context: str) -> PrintedCommands:
-    """Return a printer of suggested commands that will reach the restored cluster.
-
-    `context` is that cluster's context. If needed, a `context use` command is printed first. But if
-    an environment variable selects another context, each suggested command gets `--context`
-    instead.
-    """
-    settings, for_people = read_settings(), sys.stdout.isatty()
-    if settings.context not in {None, context}:
-        # The variable would override `context use`.
-        return PrintedCommands(context, for_people=for_people)
-    commands = PrintedCommands(for_people=for_people)
-    if not ContextFiles(settings).is_default(context):
-        commands.show(["context", "use", context])
-    return commands
+        command = shlex.join(("strongroom", "secret", "rotate", cell(name), "--generate"))
+        sys.stderr.write(add_flag(f"  {command}") + "\n")
 
 
 def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:

@@ -8,6 +8,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import cell, print_json, say
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -64,7 +65,7 @@ def confirm(args: Namespace, lines: Sequence[str], question: str) -> None:
 
     Raises InvalidRequest if the operator does not agree.
     """
-    sys.stderr.write("".join(f"{printable(line)}\n" for line in lines))
+    sys.stderr.write("".join(f"{printable(add_flag(line))}\n" for line in lines))
     if args.yes:
         return
     if not sys.stdin.isatty():

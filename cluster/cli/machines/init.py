@@ -12,6 +12,7 @@ from contextlib import nullcontext
 from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_engine, duration
 from strongroom.cluster.cli.shared.empty_manager import naming_cluster_first, require_empty
 from strongroom.cluster.client import admin_socket, credentials
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, choose_flag_for_new
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, waiting_for, warn
@@ -114,6 +115,7 @@ def _init(args: Namespace) -> int:
             )
         raise
     context = keep(files, name, reply, key_pem)
+    CLUSTER_FLAG.set(choose_flag_for_new(name))
     say(f"cluster {reply['cluster_id']} ({context.trust_domain}) is up on {args.engine}")
     say(f"you are operator {context.operator} ({context.role}); context {context.name} is ready")
     if args.unlock_key_file:
@@ -131,7 +133,8 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
         f"context {context.name} contains your admin key, and anyone who can read this disk can "
         "use it. To replace it with a key on another machine:"
     )
-    say("  here:       strongroom operator add NAME --role admin --output NAME.token")
+    add = "strongroom operator add NAME --role admin --output NAME.token"
+    say(f"  here:       {CLUSTER_FLAG.get().add_to_line(add)}")
     say(f"  elsewhere:  {enrol} && strongroom operator rm {own}")
 
 

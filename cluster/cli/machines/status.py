@@ -51,7 +51,7 @@ def _status(args: Namespace) -> int:
     elif output.is_for_people(args):
         from strongroom.cluster.cli.machines.status_terminal import print_status
 
-        print_status(status, getattr(args, "context", None))
+        print_status(status)
     else:
         _print(status)
         for advice in status.get("advice", ()):
@@ -71,7 +71,7 @@ def _show_local_status(args: Namespace) -> int:
     elif output.is_for_people(args):
         from strongroom.cluster.cli.machines.status_terminal import print_local_status
 
-        print_local_status(status, args.admin_socket)
+        print_local_status(status)
     else:
         _print_local(status)
     return _choose_exit_code(args, status.get("cluster"))

@@ -1,12 +1,11 @@
 """Formats `strongroom status` for a terminal: a summary, each problem and its fix, then details."""
 
 import re
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strongroom.cluster.client import finding_report
-from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import counted, exact_time
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
@@ -19,7 +18,6 @@ from strongroom.cluster.protocol.finding_codes import Code
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.admin import LocalStatus
 
-_COMMAND: Final = re.compile(r"`([^`]+)`")
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 _IF_NO_KEY: Final = "if no unlock key was ever written to that disk"
 _UNLOCKING: Final = {
@@ -57,23 +55,23 @@ class _Problem(NamedTuple):
     """The names of the affected objects, if `text` gives only their number."""
 
 
-def print_status(status: Status, context: str | None) -> None:
-    """Print the cluster's status; suggested commands get `--context` if `context` is set."""
+def print_status(status: Status) -> None:
+    """Print the cluster's status."""
     findings, omission = finding_report.select_findings(status)
     exposed = status.get("exposed")
     if exposed is not None:
         findings = [finding for finding in findings if not finding_report.is_exposure(finding)]
     problems = [*(_describe_exposure(exposed) if exposed else ()), *_describe_findings(findings)]
     _print_verdict(status, problems)
-    _print_problems(problems, context)
+    _print_problems(problems)
     if advice := status.get("advice"):
         _print_heading("Advice", Tone.STRONG)
         for text in advice:
-            write_wrapped(_as_sentence(finding_report.capitalise(text), context), first="- ")
+            write_wrapped(_as_sentence(finding_report.capitalise(text)), first="- ")
     _print_cluster(status, omission)
 
 
-def print_local_status(status: "LocalStatus", socket: str) -> None:
+def print_local_status(status: "LocalStatus") -> None:
     """Print the local manager's view of the cluster, or why the manager is not serving."""
     name, state = cell(status.get("name")), cell(status.get("state"))
     if (cluster := status.get("cluster")) is not None:
@@ -83,7 +81,7 @@ def print_local_status(status: "LocalStatus", socket: str) -> None:
             reason = status.get("reason") or state
             problems.insert(0, _Problem(True, f"Manager {name} is not ready: {reason}"))
         _print_verdict(cluster, problems)
-        _print_problems(problems, None)
+        _print_problems(problems)
         _print_cluster(cluster, omission)
         return
     write_wrapped(f"Manager {name} is", Span(f"{state}.", tone_of(state) or Tone.WARN))
@@ -94,15 +92,14 @@ def print_local_status(status: "LocalStatus", socket: str) -> None:
     ):
         if text:
             write_wrapped(text, first=f"  {term}: ")
-    _print_steps(_list_start_steps(state, socket), None)
+    _print_steps(_list_start_steps(state))
     if state != "empty":
         _print_unlocking([(name, status.get("unlocking"))])
 
 
-def _list_start_steps(state: str, socket: str) -> _Steps:
-    flag = "" if socket == DEFAULT_ADMIN_SOCKET else f" --admin-socket {shlex.quote(socket)}"
+def _list_start_steps(state: str) -> _Steps:
     if state == "locked":
-        return _Steps(fixes=[{"when": "Unlock it", "command": f"strongroom unlock{flag}"}])
+        return _Steps(fixes=[{"when": "Unlock it", "command": "strongroom unlock"}])
     if state == "starting":
         quorum = "if it waits for a quorum, unlock the other managers"
         return _Steps(step=f"{quorum}; {MOVED_MAJORITY_ADVICE}")
@@ -163,7 +160,7 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
     write_wrapped(Span(f"{verdict}.", tone), members)
 
 
-def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
+def _print_problems(problems: Sequence[_Problem]) -> None:
     """Print the problems with their fixes; a fix shared by consecutive problems appears once."""
     for is_unhealthy, heading, tone in (
         (True, "Unhealthy", Tone.BAD),
@@ -173,26 +170,25 @@ def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
         if section:
             _print_heading(heading, tone)
         for problem, following in zip(section, [*section[1:], None], strict=False):
-            text = Span(_as_sentence(problem.text, context), Tone.STRONG)
+            text = Span(_as_sentence(problem.text), Tone.STRONG)
             write_wrapped(text, first=Span("- ", tone))
             if problem.names:
                 write_wrapped(", ".join(problem.names), first="  ")
             if following is None or following.steps != problem.steps:
-                _print_steps(problem.steps, context)
+                _print_steps(problem.steps)
 
 
-def _print_steps(steps: _Steps, context: str | None) -> None:
+def _print_steps(steps: _Steps) -> None:
     if steps.see:
-        write_line("  See: ", finding_report.add_context(steps.see, context))
+        write_line("  See: ", CLUSTER_FLAG.get().add_to_line(steps.see))
     for fix in steps.fixes:
         write_wrapped(f"{fix['when']}:", first="  ")
-        write_line("    ", finding_report.add_context(fix["command"], context))
+        write_line("    ", CLUSTER_FLAG.get().add_to_line(fix["command"]))
     if steps.step:
-        write_wrapped(_as_sentence(finding_report.capitalise(steps.step), context), first="  ")
+        write_wrapped(_as_sentence(finding_report.capitalise(steps.step)), first="  ")
 
 
-def _as_sentence(text: str, context: str | None) -> str:
-    text = _COMMAND.sub(lambda found: f"`{finding_report.add_context(found[1], context)}`", text)
+def _as_sentence(text: str) -> str:
     return _TIME.sub(lambda found: f"{exact_time(found[0])} UTC", text) + "."
 
 

@@ -71,7 +71,7 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
 
     if any(leftover["kind"] in {"recovery-key", "unlock-key", "manager"} for leftover in leftovers):
         comment = "then, because a removed key still opens the root key in an earlier backup"
-        commands = PrintedCommands(args.context, for_people=is_for_people(args))
+        commands = PrintedCommands(for_people=is_for_people(args))
         commands.show(["key", "rotate", "--root"], comment)
 
 

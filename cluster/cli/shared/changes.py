@@ -4,11 +4,12 @@ On a terminal, the summary goes to standard output. If standard output is a pipe
 may be parsing, the summary goes to standard error. `-q` and `--format json` suppress the summary.
 """
 
+import shlex
 from argparse import Namespace
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, TypeAlias, TypedDict
 
-from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.output import is_for_people, say, warn
 
 Value: TypeAlias = str | tuple[str, ...]
@@ -111,5 +112,5 @@ def print_changes(args: Namespace, lines: Sequence[str]) -> None:
 def print_undo(args: Namespace, words: Sequence[str]) -> None:
     """Print the command that undoes the change; `words` are its arguments."""
     if is_wanted(args):
-        line = f"to undo: {PrintedCommands(args.context).format(words)}"
-        (say if is_for_people(args) else warn)(line)
+        command = CLUSTER_FLAG.get().add_to_line(shlex.join(("strongroom", *words)))
+        (say if is_for_people(args) else warn)(f"to undo: {command}")

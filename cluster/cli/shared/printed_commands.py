@@ -13,24 +13,11 @@ if TYPE_CHECKING:
 
 
 class PrintedCommands:
-    """Formats the commands that one report suggests, with the right connection flags."""
+    """Formats the commands that one report suggests."""
 
-    def __init__(
-        self,
-        context: str | None = None,
-        admin_socket: str | None = None,
-        *,
-        for_people: bool = False,
-    ) -> None:
-        """Set how the printed commands will reach the cluster.
-
-        If `admin_socket` is given, each command gets `--admin-socket`. Otherwise, if `context` is
-        given, each gets `--context`. `for_people` wraps comments to the terminal's width.
-        """
+    def __init__(self, *, for_people: bool = False) -> None:
+        """`for_people` wraps comments to the terminal's width."""
         self._for_people = for_people
-        self._flags = ("--context", context) if context else ()
-        if admin_socket:
-            self._flags = ("--admin-socket", admin_socket)
         self._files: set[str] = set()
 
     def show(self, words: Sequence[str], comment: str = "") -> None:
@@ -56,7 +43,7 @@ class PrintedCommands:
         """
         if list(words[-2:-1]) == ["--output"]:
             words = [*words[:-1], self.reserve_file(words[-1])]
-        return shlex.join(("strongroom", *words, *self._flags))
+        return shlex.join(("strongroom", *words))
 
     def reserve_file(self, wanted: str) -> str:
         """Return an unused file name, based on `wanted`, for a suggested command to write to.

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, ClusterFlag
 from strongroom.cluster.client.expiry import WRAPPED_CONTEXT
 from strongroom.cluster.client.output import is_for_people
 from strongroom.cluster.features.adopt.project import Project
@@ -48,12 +49,15 @@ def list_steps_after_plan(args: Namespace) -> NextSteps:
         ("--secret-name", ["=".join(pair) for pair in args.secret_name]),
         ("--label", ["=".join(pair) for pair in args.label]),
     ]
-    words = _own_words(args, args.file)
-    words += [word for flag, values in flags for value in values for word in (flag, value)]
+    words = [word for flag, values in flags for value in values for word in (flag, value)]
     words += ["--restart-on-change"] if args.restart_on_change else []
     steps = NextSteps()
     purpose = "To store the passwords and write the override file, run"
-    steps.add("run this command again with --apply", purpose, shlex.join([*words, "--apply"]))
+    steps.add(
+        "run this command again with --apply",
+        purpose,
+        f"{_format_adopt(args, args.file)} {shlex.join([*words, '--apply'])}",
+    )
     return steps
 
 
@@ -88,10 +92,10 @@ def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
     files = list(args.file)
     if files and not project.reads_override:
         files.append(str(project.override))
-    remove = f"{shlex.join(_own_words(args, files))} --remove-originals"
-    context = f" --context {args.context}" if args.context else ""
+    remove = f"{_format_adopt(args, files)} --remove-originals"
+    backup = ClusterFlag(args.context).add_to_line("strongroom backup create BACKUP")
     key_file = _find_key_file(args)
-    steps.sentences.append(f"run `strongroom backup create BACKUP{context}`")
+    steps.sentences.append(f"run `{backup}`")
     steps.add(
         f"if the application works, run `{remove} --backup BACKUP --unlock-key-file KEY_FILE "
         "--application-works`",
@@ -115,21 +119,21 @@ def print_commands(args: Namespace, steps: NextSteps) -> None:
     """
     stream = sys.stdout if is_for_people(args) else sys.stderr
     for purpose, command in steps.commands:
-        stream.write(f"\n{purpose}:\n  {printable(command)}\n")
+        stream.write(f"\n{purpose}:\n  {printable(CLUSTER_FLAG.get().add_to_line(command))}\n")
 
 
-def _own_words(args: Namespace, files: Sequence[str]) -> list[str]:
-    """Return the first words of a `compose adopt` command to suggest to the user.
+def _format_adopt(args: Namespace, files: Sequence[str]) -> str:
+    """Return the start of a `compose adopt` command to suggest to the user.
 
-    The words repeat the arguments in `args` that select the project and the cluster. Each compose
-    file in `files` is added with `-f`.
+    It repeats the arguments in `args` that select the project, and adds each compose file in
+    `files` with `-f`. It has `--context` already, because JSON is printed without additions.
     """
     words = ["strongroom", "compose", "adopt"]
     words += [args.directory] if args.directory != "." else []
     words += ["-p", args.project_name] if args.project_name else []
     words += [word for file in files for word in ("-f", file)]
     words += [word for file in args.env_file for word in ("--env-file", file)]
-    return words + (["--context", args.context] if args.context else [])
+    return ClusterFlag(args.context).add_to_line(shlex.join(words))
 
 
 def _list_files(project: Project) -> str:

@@ -152,8 +152,7 @@ def _show(args: Namespace, line: api.LogLine) -> None:
     labelled = f"{at}{args.name}@{cell(line.get('node'))} | {text}"
     if args.quiet:
         labelled = text
-    if line.get("stream") == "stderr":
-        sys.stderr.write(f"{printable(labelled)}\n")
-        sys.stderr.flush()
-    else:
-        say(labelled)
+    # Not by `say`, which would add a flag to a command that the program has printed.
+    stream = sys.stderr if line.get("stream") == "stderr" else sys.stdout
+    stream.write(f"{printable(labelled)}\n")
+    stream.flush()

@@ -10,6 +10,7 @@ from itertools import chain, count
 
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.caller import acting_as
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, ClusterFlag
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, context_of
 from strongroom.cluster.client.output import warn
@@ -48,6 +49,7 @@ def give_context(user: pwd.struct_passwd, socket_path: str, record: Record) -> N
         save_context(user, files, context)
     if set(taken) - {record.context}:
         warn(f"you have other contexts; choose this one: `strongroom context use {record.context}`")
+        CLUSTER_FLAG.set(ClusterFlag(record.context))
     else:
         with acting_as(user):
             files.use(record.context)

@@ -13,7 +13,7 @@ from typing import Final
 
 from markupsafe import Markup
 
-from strongroom.cluster.features.ui.commands import Commands, explained
+from strongroom.cluster.features.ui.commands import Commands
 
 _ADVICE: Final = {
     r"there is already a secret named": (
@@ -81,13 +81,13 @@ def advise(commands: Commands, message: str) -> Markup:
         message = re.sub(phrase, replacement, message)
     html, end = Markup(), 0
     for found in _COMMAND.finditer(message):
-        html += explained(message[end : found.start()])
+        html += commands.explained(message[end : found.start()])
         verb, line, end = found[1] or "", found[2], found.end()
         if link := _link_to_page(line):
             html += ("use " if verb else "") + link
         else:
-            html += explained(f"{verb}`{commands.for_context(line)}` in a terminal")
-    return html + explained(message[end:])
+            html += commands.explained(f"{verb}`{line}` in a terminal")
+    return html + commands.explained(message[end:])
 
 
 def _link_to_page(line: str) -> Markup | None:

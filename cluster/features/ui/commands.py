@@ -7,7 +7,7 @@ from typing import Final
 
 from markupsafe import Markup, escape
 
-from strongroom.cluster.client.finding_report import PROGRAM, add_context
+from strongroom.cluster.client.cluster_flag import ClusterFlag
 from strongroom.cluster.protocol.printable import printable
 
 _QUOTED: Final = re.compile(r"`([^`]+)`")
@@ -37,18 +37,22 @@ class Commands:
     """Builds command lines that use the same `--context` as the running `strongroom ui`."""
 
     context: str | None
-    """The name given with `--context`, or None for the default context."""
+    """The context that commands must name, if any; see `choose_flag`."""
 
     def command(self, *words: object) -> str:
         """Return a shell-quoted `strongroom` command line with `words` as its arguments.
 
         Placeholders such as `NAME` are left for the user to replace.
         """
-        return self.for_context(PROGRAM + shlex.join(str(word) for word in words))
+        return self.for_context(shlex.join(("strongroom", *map(str, words))))
 
     def for_context(self, line: str) -> str:
         """Add the web UI's `--context` option to the command `line`, where necessary."""
-        return add_context(line, self.context)
+        return ClusterFlag(self.context).add_to_line(line)
+
+    def explained(self, message: str) -> Markup:
+        """Return a message as HTML, with `--context` in the commands that it suggests."""
+        return explained(ClusterFlag(self.context).add_to_message(message))
 
     def named_in(self, message: str) -> list[str]:
         """Return the backquoted commands in `message` that are safe to offer for copying."""

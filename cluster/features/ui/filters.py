@@ -8,7 +8,6 @@ from markupsafe import Markup, escape
 
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import duration, exact_time, size, who
-from strongroom.cluster.features.ui.commands import explained
 from strongroom.cluster.protocol.printable import printable
 
 _CELL_START: Final = re.compile(r"<(tr|td)\b")
@@ -39,7 +38,6 @@ FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "cell": cell,
     "duration": duration,
     "exact_time": exact_time,
-    "explained": explained,
     "size": size,
     "who": who,
     "with_headings": with_headings,

@@ -21,6 +21,7 @@ from starlette.responses import HTMLResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from strongroom.cluster.client.cluster_flag import choose_flag
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.retained_files import SEEING_ALL
@@ -175,7 +176,7 @@ class Pages:
         self._clock = clock
         self._cache: dict[str, Any] = {}
         self._tabs = [view for view in VIEWS if view.heading]
-        self._commands = Commands(getattr(args, "context", None))
+        self._commands = Commands(choose_flag(getattr(args, "context", None)).context)
         rights = Offers(args, clock)
         self.offers = rights if getattr(args, "edit", False) else None
         self._templates = _Templates(
@@ -188,6 +189,7 @@ class Pages:
         )
         self._templates.filters |= filters.FILTERS
         self._templates.filters["advised"] = partial(advise, self._commands)
+        self._templates.filters["explained"] = self._commands.explained
         self._templates.tests["in_use"] = is_in_use
         self._templates.globals |= {
             "command": self._commands.command,

@@ -7,6 +7,7 @@ becomes a placeholder (`HOLE`), which may be a value, a command's name, or empty
 import argparse
 import ast
 import fnmatch
+import functools
 import io
 import itertools
 import re
@@ -66,6 +67,26 @@ def split_command(text: str) -> tuple[str, ...]:
         return tuple(shlex.split(text))
     except ValueError:  # the quote of the surrounding text
         return tuple(text.replace('"', "").replace("'", "").split())
+
+
+@functools.cache
+def list_operator_commands() -> dict[tuple[str, ...], argparse.ArgumentParser]:
+    """Return the parser of each command of `strongroom` that runs something, by its words."""
+    verbs = (verb for top, _ in operator_parsers() for verb in (top, *_walk_subparsers(top)))
+    return {tuple(verb.prog.split()[1:]): verb for verb in verbs if verb.get_default("run")}
+
+
+def find_parser(words: Sequence[str]) -> argparse.ArgumentParser | None:
+    """Return the parser of the command whose arguments are `words`, or None if there is none."""
+    found = (list_operator_commands().get(tuple(words[:length])) for length in (3, 2, 1))
+    return next(filter(None, found), None)
+
+
+def needs_cluster(words: Sequence[str]) -> bool:
+    """Return whether the command whose arguments are `words` connects through a context."""
+    parser = find_parser(words)
+    action = parser and parser._option_string_actions.get("--context")
+    return bool(action) and "to use" in action.help  # others create the context that they name
 
 
 class CommandChecker:

@@ -1,4 +1,4 @@
-"""A fake terminal that captures this process's standard output."""
+"""A fake terminal that captures this process's output."""
 
 import contextlib
 import io
@@ -22,4 +22,11 @@ def capture_screen(width: int = 80, **env: str) -> Iterator[Screen]:
     """Redirect stdout to a fake terminal of this width, and yield that terminal."""
     env = {"TERM": "xterm", "NO_COLOR": "", **env, "COLUMNS": str(width)}
     with mock.patch.dict(os.environ, env), contextlib.redirect_stdout(Screen()) as screen:
+        yield screen
+
+
+@contextlib.contextmanager
+def capture_errors() -> Iterator[Screen]:
+    """Redirect stderr to a fake terminal, and yield that terminal."""
+    with contextlib.redirect_stderr(Screen()) as screen:
         yield screen

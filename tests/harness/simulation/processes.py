@@ -8,6 +8,7 @@ import contextlib
 import io
 import json
 import os
+import shlex
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -20,6 +21,7 @@ from strongroom.cluster.cli.main import main
 from strongroom.cluster.manager.process import _create_admin_listener
 from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import AgentProcess, ManagerProcess, RunningCluster
+from tests.harness.fakes.screen import capture_errors, capture_screen
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
 from tests.harness.simulation.network import acting_as
@@ -44,6 +46,18 @@ class InProcessCommandLine(CommandLine):
         return CommandResult(
             int(code), *(stream.detach().getvalue().decode() for stream in (output, errors))
         )
+
+    def run_on_terminal(self, line: str) -> tuple[str, str]:
+        """Run `strongroom` with the arguments in `line`; return what its two streams show."""
+        with (
+            mock.patch.dict(os.environ, self.env, clear=True),
+            capture_screen(200, TERM="dumb") as output,
+            capture_errors() as errors,
+            contextlib.chdir(self.home),
+            contextlib.suppress(SystemExit),
+        ):
+            main(shlex.split(line))
+        return output.getvalue(), errors.getvalue()
 
 
 class _Member:

@@ -25,6 +25,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.routing import Route
 
+from strongroom.cluster.client.cluster_flag import choose_flag
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.features.ui.client import PageClient
@@ -79,7 +80,7 @@ class Forms:
         if pages.offers is None:
             raise InvariantViolation("forms need --edit")
         self._args = args
-        self._commands = Commands(getattr(args, "context", None))
+        self._commands = Commands(choose_flag(getattr(args, "context", None)).context)
         self._entropy = entropy
         self._pages = pages
         self._offers = pages.offers

@@ -265,7 +265,7 @@ def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, adm
     assert done.out.splitlines() == [
         "manager      m1",
         "state        locked (the manager is locked)",
-        "run `strongroom unlock` on this machine",
+        f"run `strongroom unlock --admin-socket {admin.endpoint}` on this machine",
     ]
     assert run("status", "-q", "--admin-socket", admin.endpoint).out == "locked\n"
     reason = "the unlock command ended with exit status 1"
@@ -274,7 +274,7 @@ def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, adm
     admin.on("GET /admin/status", (200, locked))
     assert run("status", "--admin-socket", admin.endpoint).out.splitlines()[2:] == [
         f"no key yet   {reason}",
-        "run `strongroom unlock` on this machine",
+        f"run `strongroom unlock --admin-socket {admin.endpoint}` on this machine",
         "",
         "NAME  UNLOCKED BY  STOLEN DISK  STOLEN MACHINE  ROOT",
         "m1    command      depends      depends         open",

@@ -105,7 +105,9 @@ async def test_suggested_commands_repeat_the_context_flag(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     shown = show_status(await read_status(unhealthy_cluster), "--context", "lab")
-    plain = set(re.findall(r"strongroom (?!--context lab )([\w-]+(?: --admin-socket)?)", shown))
+    plain = set(
+        re.findall(r"strongroom (?![^`\n]* --context lab)([\w-]+(?: --admin-socket)?)", shown)
+    )
     assert plain == {"setup", "unlock", "status --admin-socket"}
 
 

@@ -10,7 +10,7 @@ DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
 
 
 def print_sample_command(**flags: object) -> list[str]:
-    args = Namespace(format="table", quiet=False, context=None, **flags)
+    args = Namespace(format="table", quiet=False, **flags)
     right = {"id": "r1", "description": DESCRIPTION, "command": ["token", "rm", "t1"]}
     with capture_screen(60) as screen:
         print_rights(args, [right])

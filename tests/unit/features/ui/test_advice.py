@@ -33,7 +33,7 @@ def test_advice_names_a_page_or_form_instead_of_a_command(message, advice):
 
 
 def test_command_without_a_form_is_given_whole_for_a_terminal():
-    command = "strongroom --context prod service update SERVICE --secret-add source=k,mode=0400"
+    command = "strongroom service update SERVICE --secret-add source=k,mode=0400 --context prod"
     shown = advise(PROD, *cautions.of_private_key("k", "rsa"))
     assert shown.endswith(f"<code>{command}</code> in a terminal")
 
