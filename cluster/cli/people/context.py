@@ -6,6 +6,7 @@ from operator import itemgetter
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_format
 from strongroom.cluster.cli.shared.features import add_feature_verbs
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, UNKNOWN_CONTEXT, ClusterFlag
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.layouts import print_object, print_rows
 from strongroom.cluster.client.output import say, warn
@@ -101,6 +102,11 @@ def _use(args: Namespace) -> None:
     if args.accept_older_store:
         files.remember(args.name, files.seen(args.name)._replace(revision=""))
     say(f"context {args.name} is in use")
+    if (named := read_settings().context) not in {None, args.name}:
+        warn(
+            f"STRONGROOM_CONTEXT overrides this, so commands here still use context {named}; run "
+            f"`export STRONGROOM_CONTEXT={args.name}`"
+        )
 
 
 def _remove(args: Namespace) -> None:
@@ -110,10 +116,17 @@ def _remove(args: Namespace) -> None:
     except (errors.InvalidRequest, errors.PermissionDenied):
         operator = "NAME"
     files.remove(args.name)
+    # The certificate belongs to the removed context's cluster, which no other may reach.
+    CLUSTER_FLAG.set(ClusterFlag(UNKNOWN_CONTEXT if files.names() else None))
     say(
         f"context {args.name} removed; to revoke its certificate too, an admin can run "
         f"`strongroom operator rm {operator}`"
     )
+    if files.names():
+        try:
+            warn(f"the current context is now {files.chosen(None).name}")
+        except errors.ClusterError as error:
+            warn(f"no context is current now: {error.message}")
 
 
 def _describe_context(files: ContextFiles, context: Context, is_used: bool) -> dict[str, object]:
