@@ -46,8 +46,12 @@ out, and states are coloured unless `NO_COLOR` is set. That layout may change. A
 Every command takes `-h` or `--help`, and both programs print their version with `--version`.
 
 A context holds a cluster's addresses and your credentials for it. Contexts are in
-`$XDG_CONFIG_HOME/strongroom`, by default `~/.config/strongroom`. The commands that connect through
-a context share these flags, which may also come before the command's name:"""
+`$XDG_CONFIG_HOME/strongroom`, by default `~/.config/strongroom`. If you have several, a change on a
+terminal names the one that it uses. Suggested commands repeat the `--context` or `--admin-socket`
+that you gave. If one has `--context CONTEXT`, fill in the name of that cluster's context.
+
+The commands that connect through a context share these flags, which may also come before the
+command's name:"""
 _EXEC_CODES = """\
 `strongroom-agent exec` ends with its program's own code, with 128 and the number of the
 signal that ended it, with 125 to 127 if the program could not be started, or with 75 if

@@ -14,6 +14,7 @@ import msgspec
 
 from strongroom.agent.mounts.escapes import Unwritable
 from strongroom.cluster.protocol.postgresql_login import split_login
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.templates import Filter, FilterName
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
@@ -44,15 +45,16 @@ def _select_field(value: bytes, name: str) -> bytes:
     A string is decoded. Any other type is returned as its original JSON text, so that numbers are
     never rounded.
     """
+    shown = f'`field "{quote_as_text(name)}"`'  # the agent's own commands print the error too
     with suppress(*UNDECODABLE):
         text = value.removeprefix(codecs.BOM_UTF8).decode()
         fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
         field = bytes(fields.get(name, b"null"))
         if field == b"null":
             advice = "; for a nested field, repeat `field` for each level" if "." in name else ""
-            raise Unwritable(f'has no value for `field "{name}"`{advice}')
+            raise Unwritable(f"has no value for {shown}{advice}")
         return msgspec.json.decode(field, type=str).encode() if field.startswith(b'"') else field
-    raise Unwritable(f'has no JSON object where `field "{name}"` needs one')
+    raise Unwritable(f"has no JSON object where {shown} needs one")
 
 
 def _decode_base64(value: bytes) -> bytes:

@@ -16,7 +16,12 @@ from enum import IntEnum
 from typing import Final
 
 from strongroom.cluster.client.cluster_flag import add_flag
-from strongroom.cluster.protocol.printable import fit_error, printable, terminal_width
+from strongroom.cluster.protocol.printable import (
+    fit_error,
+    printable,
+    quote_as_text,
+    terminal_width,
+)
 
 SILENT_S: Final = 2.0
 """How long a command may wait on a terminal without saying what it waits for."""
@@ -39,6 +44,13 @@ class ExitCode(IntEnum):
 
 PRINTS_JSON: Final = ContextVar("PRINTS_JSON", default=False)
 """Whether the command has `--format json`, so that a program may parse what the terminal shows."""
+IS_PIPED: Final = ContextVar("IS_PIPED", default=False)
+"""Whether the command's output reaches neither a terminal nor the web page."""
+
+
+def as_text(report: str) -> str:
+    """Prepare what a node has reported for a message. Scripts get it unchanged, to match it."""
+    return report if IS_PIPED.get() else quote_as_text(report)
 
 
 def open_streams(*, needs_output: bool) -> None:

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from strongroom.cluster.client.output import as_text
 from strongroom.cluster.protocol.api.rollouts import DoubtedTask, Rollout, RolloutProgress
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
@@ -51,11 +52,16 @@ def list_missing(progress: RolloutProgress) -> list[str]:
         if target.get("state") not in _OVER:
             node = f"{target.get('node')} (service {target.get('service') or HIDDEN_SERVICE})"
             error = target.get("error")
-            named[node] = f"{node}: {error}" if error else node
+            named[node] = f"{node}: {as_text(error)}" if error else node
     missing = _shortened(list(named.values()))
     if count := progress.get("taking_up"):
         missing.append(f"{count} of them only until a restart or notification has succeeded")
     return missing
+
+
+def describe_reason(rollout: Rollout) -> str:
+    """Return why a rollout has stopped, or "". The reason quotes the errors of its nodes."""
+    return as_text(rollout.get("reason") or "")
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
@@ -66,12 +72,13 @@ def describe_failed_program(progress: RolloutProgress) -> str:
     """
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
+    reason = describe_reason(progress)
     if repair := progress.get("repair"):
-        return f"{progress['reason']}; {describe_revoked(progress.get('version'), repair)}"
+        return f"{reason}; {describe_revoked(progress.get('version'), repair)}"
     if progress.get("earlier_cause"):
-        return f"{progress['reason']}; {EARLIER_CAUSE}"
+        return f"{reason}; {EARLIER_CAUSE}"
     way_back = _advise_rollback(progress) or "rotate to a value that works"
-    return f"{progress['reason']}; fix the program, or {way_back}"
+    return f"{reason}; fix the program, or {way_back}"
 
 
 def _advise_rollback(progress: RolloutProgress) -> str:
@@ -189,7 +196,7 @@ def list_not_notified(progress: RolloutProgress) -> list[str]:
     return _shortened(
         [
             f"a notification is outstanding on {task['node']} "
-            f"(service {task['service'] or HIDDEN_SERVICE}): {task['reason']}"
+            f"(service {task['service'] or HIDDEN_SERVICE}): {as_text(task['reason'])}"
             for task in progress.get("not_notified", ())
         ]
     )

@@ -20,7 +20,7 @@ from typing import Final
 
 from strongroom.cluster.client import readable, terminal
 from strongroom.cluster.client.cluster_flag import add_flag
-from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.output import as_text, cell
 from strongroom.cluster.host.system import Clock
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
@@ -37,6 +37,7 @@ For example, a column that does not fit can be printed below the rows if it has 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
+_FROM_NODES: Final = {"CONTAINERS", "ERROR", "HEALTH"}
 _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
 """The columns that are removed last when a table is too wide for the terminal.
 
@@ -125,7 +126,8 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
         case str() if TIME.fullmatch(value):
             return readable.relative_time(value, Clock().now_s())
         case str():
-            return _PERSON.sub(lambda found: readable.who(found[0]), add_flag(value))
+            text = add_flag(as_text(value) if heading in _FROM_NODES else value)
+            return _PERSON.sub(lambda found: readable.who(found[0]), text)
         case int() | float() if heading.endswith(" S"):
             return readable.duration(value)
         case int() if heading in {"SIZE", "BYTES"}:

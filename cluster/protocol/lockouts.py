@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from strongroom.cluster.protocol.api.lockouts import Lockout
+from strongroom.cluster.protocol.printable import quote_as_text
 
 SHELL_FILE: Final = "strongroom.sh"
 """The name of the script that sets a shell variable for each of a service's secrets.
@@ -45,8 +46,7 @@ def describe_lockout(lockout: Lockout) -> str:
 
 def explain_lockout(lockout: Lockout) -> tuple[str, str]:
     """Return two texts: why a service's logins will fail, and how to prevent that."""
-    # A node wrote this name, and the page offers what stands in backquotes as a command.
-    program = lockout["program"].replace("`", "'")
+    program = quote_as_text(lockout["program"])
     outcome = (
         f"service {lockout['service']} {'will' if lockout['certain'] else 'may'} be locked out "
         f"when a rotation revokes its value of {lockout['secret']}"

@@ -45,6 +45,14 @@ def printable(text: str) -> str:
     )
 
 
+def quote_as_text(text: str) -> str:
+    """Return the text of a template, node or server without the quotes that mark a command.
+
+    Its author could otherwise plant a command that a message shows like our own advice.
+    """
+    return text.replace("`", "'").replace('"strongroom ', "'strongroom ")
+
+
 def terminal_width(stream: "TextIO") -> int:
     """Return a terminal's width from $COLUMNS or from the terminal itself, or else 80."""
     if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):

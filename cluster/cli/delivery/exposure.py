@@ -21,6 +21,7 @@ from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.layouts import Columns, Row, print_rows, tell
 from strongroom.cluster.client.output import (
     ExitCode,
+    as_text,
     cell,
     clear_progress,
     complain,
@@ -168,7 +169,7 @@ def print_files(
     for message in dict.fromkeys(
         error for row in rows for error in _list_volume_errors(place_of(row))
     ):
-        warn(message)
+        warn(as_text(message))
 
 
 def _describe_held(args: Namespace, node: api.NodeExposure) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
+from strongroom.cluster.client.output import as_text
 from strongroom.cluster.protocol.api import rollouts as api
 
 BAR: Final = 20
@@ -50,7 +51,7 @@ def _draw_bar(target: api.RolloutTarget) -> str:
 
 def _describe_state(target: api.RolloutTarget) -> str:
     error = target.get("error")
-    return f"{target.get('state')}: {error}" if error else str(target.get("state"))
+    return f"{target.get('state')}: {as_text(error)}" if error else str(target.get("state"))
 
 
 def _rank(state: str) -> int:

@@ -15,6 +15,7 @@ of each task is printed.
 
 import math
 import shutil
+import sys
 import time
 from argparse import Namespace
 from collections.abc import Mapping
@@ -29,6 +30,7 @@ from strongroom.cluster.client.layouts import Columns, print_object, print_rows
 from strongroom.cluster.client.output import (
     ExitCode,
     announcing_delay,
+    as_text,
     clear_progress,
     complain,
     is_for_people,
@@ -51,6 +53,7 @@ from strongroom.cluster.client.rollout_report import (
     describe_no_tasks,
     describe_pause,
     describe_reach,
+    describe_reason,
     describe_revoked,
     is_rollback,
     is_way_back_safe,
@@ -116,7 +119,9 @@ def add_commands(parser: arguments.Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rollouts = connect(args).send(api.list_rollouts())["rollouts"]
-    print_rows(args, rollouts, _COLUMNS, for_people=[("WHAT", _kind_of)])
+    print_rows(
+        args, rollouts, _COLUMNS, for_people=[("WHAT", _kind_of), ("REASON", describe_reason)]
+    )
 
 
 def _inspect(args: Namespace) -> None:
@@ -400,6 +405,7 @@ class _Watch:
             state = str(target.get("state"))
             if self._printed.get(key, state if state in _WAITING else "") != state:
                 error = f": {target['error']}" if target.get("error") else ""
+                error = as_text(error) if sys.stdout.isatty() else error
                 say(f"{key[0]} (service {key[1] or HIDDEN_SERVICE}): {state}{error}")
             self._printed[key] = state
 
@@ -447,13 +453,14 @@ def _report_stop(
     For example, the rollout was paused. `what` names the change, such as "version 3". `wanted` is
     the final state that counts as success.
     """
-    reason, rollout = progress.get("reason"), change.rollout
+    reason, rollout = describe_reason(progress), change.rollout
     if reason and is_for_people(args):
         from strongroom.cluster.client.terminal_table import describe
 
         reason = ", ".join(describe("", reason))
     if progress.get("state") == "rolled_back" == wanted:
-        return _report(args, change, progress, f"{what} is rolled back; {reason}")
+        shown = reason if is_for_people(args) else progress.get("reason")
+        return _report(args, change, progress, f"{what} is rolled back; {shown}")
     if args.format == "json":
         print_json({**change.output, "progress": progress})
     if failure := describe_failed_program(progress):

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.cluster_flag import add_flag
-from strongroom.cluster.client.output import cell, print_json, say
+from strongroom.cluster.client.output import as_text, cell, print_json, say
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable
@@ -39,7 +39,7 @@ def _describe_service(service: api.AffectedService) -> Iterator[str]:
     for container in service["containers"]:
         outcome = "loses its files" if container.get("loses_files") else "may lose its files"
         reason = "" if container.get("loses_files") else " (its node did not report the image)"
-        yield (
+        yield as_text(
             f"service {name}: container {cell(container.get('container'))} "
             f"on {cell(container.get('node'))} "
             f"{outcome} in volume {cell(container.get('volume'))}{reason}"

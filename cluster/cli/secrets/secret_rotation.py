@@ -341,7 +341,9 @@ def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCod
         return complain(f"{why}: {failure}", ExitCode.STOPPED)
     if rollout.get("state") == "failed":
         why = f"the rollout of version {rotation.get('version')} ended as failed"
-        return complain(f"{why}: {rollout.get('reason')}; {see}", ExitCode.STOPPED)
+        return complain(
+            f"{why}: {rollout_report.describe_reason(rollout)}; {see}", ExitCode.STOPPED
+        )
     if missing := _describe_missing(rotation, rollout):
         why = f"{missing}; these get it when they reconnect, {see}"
         if not rollout["reached"]:

@@ -8,7 +8,7 @@ from strongroom.cluster.cli.delivery.exposure import print_files
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.layouts import Columns
-from strongroom.cluster.client.output import cell, is_for_people, print_json, say
+from strongroom.cluster.client.output import as_text, cell, is_for_people, print_json, say
 from strongroom.cluster.client.task_report import describe_state
 from strongroom.cluster.protocol.api import services as api
 
@@ -89,7 +89,11 @@ def show_tasks(args: Namespace) -> int:
             rows,
             columns,
             lambda row: (row.get("node"), row.get("volumes"), row.get("error")),
-            for_people=(("NODE", _describe_node), ("NODE STATE", lambda _row: None)),
+            for_people=(
+                ("NODE", _describe_node),
+                ("NODE STATE", lambda _row: None),
+                ("REASON", _describe_reason),
+            ),
             exact=False,
         )
     return code
@@ -97,6 +101,12 @@ def show_tasks(args: Namespace) -> int:
 
 def _get_state(row: _Row) -> str | None:
     return row.get("state") or row.get("desired_state")
+
+
+def _describe_reason(row: _Row) -> str:
+    """Return why a task has moved, which may quote its node, or our advice if it has no node."""
+    reason = row.get("reason") or ""
+    return as_text(reason) if row.get("node") else reason
 
 
 def _describe_node(row: _Row) -> str | None:

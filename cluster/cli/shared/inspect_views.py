@@ -129,8 +129,8 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         Span(f"{state.replace('_', ' ')},", tone_of(state)),
         f"on {rollout_report.describe_reach(rollout)}",
     )
-    if reason := rollout.get("reason"):
-        write_wrapped("Reason:", _format_value(reason))
+    if stop := rollout_report.describe_reason(rollout):
+        write_wrapped("Reason:", _format_value(stop))
     if reason := rollout.get("waiting"):
         write_wrapped("It waits:", Span(reason, Tone.WARN))
     if reason := rollout.get("retained"):

@@ -25,6 +25,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import new_root
 from strongroom.cluster.protocol.api.authorities import AuthorityRotation
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
@@ -94,7 +95,7 @@ def _check_agents(view: View) -> None:
         version = "" if status is None else status.record.agent_version
         follows_root = version and not version.startswith(_VERSIONS_WITH_FIXED_ROOT)
         if node.record.revoked_at is None and not follows_root:
-            outdated.append(f"{node.record.name} ({version or 'never connected'})")
+            outdated.append(f"{node.record.name} ({quote_as_text(version) or 'never connected'})")
     if outdated:
         raise Conflict(
             "only agents of 0.7.0 or later accept a new root; upgrade and start those of these "

@@ -4,7 +4,7 @@ import time
 
 from strongroom.cluster.cli.shared.arguments import DEFAULT_TIMEOUT_S
 from strongroom.cluster.client.connection import PAUSE_S, Connection
-from strongroom.cluster.client.output import ExitCode, announcing_delay, complain, say
+from strongroom.cluster.client.output import ExitCode, announcing_delay, as_text, complain, say
 from strongroom.cluster.protocol.api import services as api
 
 
@@ -68,4 +68,4 @@ def _describe_obstacle(response: api.TaskList, here: api.Task | None, node: str)
         )
     if here.get("node_state") != "ready":
         return f"the node is {here.get('node_state')}; is strongroom-agent running?"
-    return str(here.get("error") or "see `strongroom service ps`")
+    return as_text(here.get("error") or "") or "see `strongroom service ps`"

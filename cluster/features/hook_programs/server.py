@@ -22,6 +22,7 @@ from strongroom.cluster.hook.contract import Credential, HookCall
 from strongroom.cluster.hook.description import check_fields, read_ca_file, read_file, read_key
 from strongroom.cluster.hook.program import check_owned
 from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 ONE_ROLE: Final = "postgresql-one-role"
@@ -190,7 +191,7 @@ def first_line(output: str) -> str:
     Do not use this after an SQL statement was sent, because the output could quote the statement.
     """
     line = next((line for line in output.splitlines() if line.strip()), "no reason given")
-    return "".join(part for part in line if part.isprintable())[:_LINE]
+    return quote_as_text("".join(part for part in line if part.isprintable())[:_LINE])
 
 
 def _address(text: str, port: int) -> tuple[str, int]:

@@ -8,7 +8,7 @@ from typing import Final
 from markupsafe import Markup, escape
 
 from strongroom.cluster.client.cluster_flag import ClusterFlag
-from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.printable import printable, quote_as_text
 
 _QUOTED: Final = re.compile(r"`([^`]+)`")
 _PLAIN: Final = re.compile(
@@ -53,6 +53,10 @@ class Commands:
     def explained(self, message: str) -> Markup:
         """Return a message as HTML, with `--context` in the commands that it suggests."""
         return explained(ClusterFlag(self.context).add_to_message(message))
+
+    def quoted(self, report: object) -> str:
+        """Return what a node has reported as plain text, with `--context` in its advice."""
+        return ClusterFlag(self.context).add_to_message(quote_as_text(str(report or "")))
 
     def named_in(self, message: str) -> list[str]:
         """Return the backquoted commands in `message` that are safe to offer for copying."""

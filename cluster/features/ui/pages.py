@@ -190,6 +190,7 @@ class Pages:
         self._templates.filters |= filters.FILTERS
         self._templates.filters["advised"] = partial(advise, self._commands)
         self._templates.filters["explained"] = self._commands.explained
+        self._templates.filters["quoted"] = self._commands.quoted
         self._templates.tests["in_use"] = is_in_use
         self._templates.globals |= {
             "command": self._commands.command,

@@ -18,6 +18,7 @@ from strongroom.cluster.protocol.api.services import HeldContainer
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.members import (
     BlockedStart,
     EngineState,
@@ -87,8 +88,7 @@ def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[F
         first = visible[service][0].start
         exists = view.service_by_name(service) is not None
         command = f"service ps {service}" if exists else "service ls"
-        # A node wrote these texts, and the page offers any text in backquotes as a command.
-        text = f"{_name_containers(visible[service])} held: {first.reason}".replace("`", "'")
+        text = quote_as_text(f"{_name_containers(visible[service])} held: {first.reason}")
         yield unhealthy(
             Code.CONTAINER_HELD, text, about("service", service if exists else ""), see=command
         )
@@ -114,7 +114,7 @@ def without_files_findings(
         if not in_reach(principal, stored.record.spec.labels if stored is not None else {}):
             continue
         text = f"{start.container} on node {node.name} runs without the files of service"
-        text = f"{text} {start.service}".replace("`", "'")
+        text = quote_as_text(f"{text} {start.service}")
         name = stored.record.name if stored is not None else ""
         step = f"start it where `strongroom service ps {name}` shows a task"
         step = f"stop it, or {step if name else 'create the service again'}"
@@ -143,7 +143,7 @@ def manual_start_findings(
     then = "held containers need `docker compose up -d` when their files arrive, as after a reboot"
     code, step = Code.NODE_CANNOT_START_CONTAINERS, "see docs/how-to/compose.md#held-containers"
     for node, engine in named:
-        reason = engine.cannot_start.replace("`", "'")
+        reason = quote_as_text(engine.cannot_start)
         why = f"node {node.name} cannot start containers ({reason}), so {then}"
         yield weak(code, why, about("node", node.name), step=step)
     if rest := len(nodes) - len(named):

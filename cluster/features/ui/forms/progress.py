@@ -70,7 +70,7 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
     continue, unless a program failed after the delivery.
     """
     total, nodes = rollout["total"], rollout_report.describe_reach(rollout)
-    state, reason = rollout.get("state", "finished"), rollout.get("reason")
+    state, reason = rollout.get("state", "finished"), rollout_report.describe_reason(rollout)
     if not rollout["done"]:
         so_far = f"{reached} {nodes} so far"
         return Line("warn", so_far if total else "stored, but no node has it yet")
@@ -94,7 +94,7 @@ def _describe_finished(rollout: RolloutProgress, arrival: str) -> Line:
     doubts = rollout.get("doubts", [])
     if crashed := rollout_report.name_tasks(doubts, Doubt.RESTART_FAILED):
         return Line("bad", f"the change is delivered, but failed: {crashed}: {RESTART_FAILED}")
-    if reason := rollout.get("reason"):
+    if reason := rollout_report.describe_reason(rollout):
         return Line("warn", f"{arrival}; {reason}; these follow when they reconnect")
     outstanding = rollout_report.list_not_notified(rollout)
     if warnings := outstanding or rollout_report.list_doubts(doubts, awaits_checks=False):
