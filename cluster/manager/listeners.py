@@ -4,11 +4,13 @@ The listeners limit the rate and size of requests, and disconnect clients whose 
 """
 
 import asyncio
+import socket
 from typing import Final
 
 import uvicorn
 from starlette.types import ASGIApp
 
+from strongroom.cluster.api.error_map import error_response
 from strongroom.cluster.api.limits import VALUE_BYTES, Limits, Rate, RateLimiter
 from strongroom.cluster.api.listener import Listener
 from strongroom.cluster.api.peer import ConnectionRegistry, connection_places, peer_protocols
@@ -18,6 +20,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.keys.certificate import ManagerCertificate
 from strongroom.cluster.pki.tls import LiveContext
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
@@ -109,6 +112,15 @@ class Listeners:
             count_refused=self._refused["join"],
         )
         return self._create_listener(limits, self._certificate.join_context)
+
+    async def refuse_all(
+        self, error: ClusterError, api_socket: socket.socket, join_socket: socket.socket
+    ) -> None:
+        """Respond to every request with `error` until cancelled, and then close the sockets."""
+        refusal = error_response(error)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.create_api(refusal).serve([api_socket]))
+            group.create_task(self.create_join(refusal).serve([join_socket]))
 
     def on_change(self, change: ViewChange) -> None:
         """Disconnect the nodes, operators and managers whose access `change` revokes.

@@ -4,11 +4,13 @@ managers."""
 import contextlib
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import stream_lines
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
 from tests.harness.servers.etcd_cluster import require_etcd
 
@@ -104,3 +106,35 @@ def test_migration_from_sqlite_to_etcd_needs_no_unlock_and_no_agent_restart() ->
         assert agent.read("app", "db") == b"two"
         token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})
         assert token["role"] == "manager"
+
+
+def test_commands_during_a_migration_say_that_it_runs(tmp_path: Path) -> None:
+    """A script in front of etcd holds the migration at etcd's start, until a file appears."""
+    etcd, go_on = tmp_path / "etcd", tmp_path / "go-on"
+    etcd.write_text(
+        f'#!/bin/sh\nuntil [ "$1" = --version ] || [ -e {go_on} ]; do sleep 0.1; done\n'
+        f'exec {require_etcd()} "$@"\n'
+    )
+    etcd.chmod(0o700)
+    with empty_cluster("sqlite") as cluster:
+        cluster.manager_flags = ("--etcd", str(etcd))
+        cluster.initialise()
+        (manager,) = cluster.managers
+        admin = open_admin_shell(cluster)
+        token = admin.ok("operator", "add", "bob", "--role", "auditor", "--output", "-").encode()
+        enrol = ("operator", "enrol", "--manager", manager.join, "--token-file", "-")
+        enrol += ("--context", "bob")
+        steps = _migrate(manager)
+        assert "starting etcd" in steps
+        for words, typed in (
+            (("secret", "create", "db", "-"), b"one"),
+            (("node", "ls", "--admin-socket", str(manager.admin_socket)), b""),
+            (enrol, token),
+        ):
+            refusal = admin.refused(5, *words, stdin=typed)
+            assert "is migrating its store" in refusal
+            assert "unlock" not in refusal
+        go_on.touch()
+        assert list(steps)[-1] == ""
+        admin.ok("secret", "create", "db", "-", stdin=b"one")
+        admin.ok(*enrol, stdin=token)
