@@ -51,15 +51,19 @@ class SqliteEngine:
         """
 
     @classmethod
-    async def open(cls, path: Path, clock: Clock, *, quota_bytes: int = QUOTA_BYTES) -> Self:
+    async def open(
+        cls, path: Path, clock: Clock, *, quota_bytes: int = QUOTA_BYTES, syncs: bool = True
+    ) -> Self:
         """Open or create the SQLite store at `path`. The directory must exist.
+
+        With `syncs=False`, commits are not flushed to disk, so a power cut can destroy the store.
 
         Raises Unavailable if another process has the file open or locked. Raises IntegrityError if
         the file is damaged or has an unknown format.
         """
         opened_s = clock.boottime_s()
         opening = asyncio.get_running_loop().run_in_executor(
-            None, lambda: SqliteFile(path, quota_bytes=quota_bytes, opened_s=opened_s)
+            None, lambda: SqliteFile(path, quota_bytes=quota_bytes, opened_s=opened_s, syncs=syncs)
         )
         try:
             file = await asyncio.shield(opening)

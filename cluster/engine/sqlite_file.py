@@ -188,7 +188,9 @@ class SqliteFile:
     IntegrityError if the file is damaged.
     """
 
-    def __init__(self, path: Path, *, quota_bytes: int, opened_s: float) -> None:
+    def __init__(
+        self, path: Path, *, quota_bytes: int, opened_s: float, syncs: bool = True
+    ) -> None:
         self.quota_pages = quota_bytes // PAGE_BYTES
         self._opened_s = opened_s
         self._broken = False
@@ -198,6 +200,8 @@ class SqliteFile:
                 create(path)
                 self._writer = resources.enter_context(contextlib.closing(connect(path)))
                 self._reader = resources.enter_context(contextlib.closing(connect(path)))
+                if not syncs:
+                    self._writer.execute("PRAGMA synchronous = OFF")
                 if not self._writer.execute("SELECT 1 FROM sqlite_schema").fetchone():
                     self._writer.executescript(f"BEGIN; {SCHEMA} COMMIT;")
                 self._begin_opening()

@@ -110,6 +110,18 @@ def flush_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
+def flush_tree(top: Path) -> None:
+    """Flush every file and directory under `top`, and `top` itself."""
+    for directory, _subdirectories, files in os.walk(top):
+        for name in files:
+            descriptor = os.open(Path(directory) / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+        flush_directory(Path(directory))
+
+
 class NewFile:
     """A file that is written in pieces, and appears at its path only when it is complete.
 

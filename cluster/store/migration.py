@@ -7,11 +7,12 @@ The copy gets a new encryption key, and none of the old ones. So it cannot decry
 from the source. Engine keys, ids, generations and the contents of audit records stay the same.
 
 The audit log is ordered by revision. To preserve that order, each audit record is copied in its own
-transaction. Finally the copy is read back, and compared with a digest of what was written.
+transaction. Finally the copy is made durable, read back, and compared with a digest of what was
+written.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -115,11 +116,17 @@ class StoreCopy:
     entropy: Entropy
     _content: _Content = field(default_factory=_Content, init=False)
 
-    async def steps(self, root_key: SecretBytes, count: int | None = None) -> AsyncIterator[str]:
+    async def steps(
+        self,
+        root_key: SecretBytes,
+        make_durable: Callable[[], Awaitable[interface.Engine]],
+        count: int | None = None,
+    ) -> AsyncIterator[str]:
         """Copy the store and verify the copy, yielding a progress message at each step.
 
-        `root_key` encrypts the keyring of the copy. `count` is the total for messages such as
-        "copied 10 of 500"; if it is None, the source is counted first.
+        `root_key` encrypts the keyring of the copy. `make_durable` flushes the target to disk, and
+        returns the engine that is the target from then on. `count` is the total for messages such
+        as "copied 10 of 500"; if it is None, the source is counted first.
 
         Raises the same errors as `run`, and IntegrityError if the verification fails.
         """
@@ -130,6 +137,7 @@ class StoreCopy:
         async for done in self.run(root_key):
             yield f"copied {done} of {count}"
         yield "comparing"
+        self.target = await make_durable()
         await self.compare()
 
     @property

@@ -18,11 +18,7 @@ from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.manager.recovery.quorum_recovery import (
-    OPEN_S,
-    RecoveryDirectory,
-    inspect_loss,
-)
+from strongroom.cluster.manager.recovery.quorum_recovery import RecoveryDirectory, inspect_loss
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.manager.storage.pausing import PausableManager
 from strongroom.cluster.protocol.admin import State
@@ -147,7 +143,7 @@ class BackupWhileWaiting:
             alone=True,
         )
         stack.push_async_callback(copy.stop)
-        await engine_start.wait_for_engine(copy, OPEN_S)
+        await engine_start.wait_for_engine(copy, engine_start.OPEN_S)
         wrapped = await load_wrapped_keyring(copy.engine)
         if wrapped is None:
             raise IntegrityError("this manager's store is empty; back up another manager")

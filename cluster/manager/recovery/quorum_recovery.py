@@ -5,7 +5,7 @@ be lost with them, so an operator has to confirm. The steps are:
 
 1. Stop etcd, and copy its data directory from `member/` to `survivor/`.
 2. Open `survivor/` as a single-member cluster. Copy its records into a new etcd in `recovered/`,
-and verify the copy.
+make the copy durable (see `storage.copy_target`), and verify it.
 3. Start a new incarnation in `recovered/`.
 4. Rename `member/` to `given-up/`. This makes the recovery final.
 
@@ -22,11 +22,11 @@ Source: ADR 0015, etcd's disaster recovery.
 """
 
 import asyncio
-import os
 import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -45,6 +45,7 @@ from strongroom.cluster.manager.recovery.suspending import (
     suspend_and_list_rights,
 )
 from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.manager.storage.copy_target import CopyTarget
 from strongroom.cluster.manager.storage.migration import NewIncarnation
 from strongroom.cluster.manager.storage.space_estimates import require_free_space
 from strongroom.cluster.protocol import errors
@@ -77,8 +78,6 @@ QUORUM_POLL_S: Final = 1.5
 It is long enough for two leader elections.
 """
 START_S: Final = 15.0
-OPEN_S: Final = 120.0
-"""How long to wait for an engine to start, which may have to replay a large log first."""
 POLL_S: Final = 0.1
 
 
@@ -128,9 +127,8 @@ class RecoveryDirectory:
         """Make the recovery final, by renaming etcd's old data directory to `given-up`.
 
         A crash before the rename leaves the old data in use. After it, the recovered data are used.
-        Both the old and the new etcd must already be stopped.
+        Both the old and the new etcd must already be stopped, and the new one must be durable.
         """
-        _flush_tree(self.recovered)
         flush_directory(self.config.engine_dir)
         self.member.rename(self.given_up)
         flush_directory(self.config.engine_dir)
@@ -183,18 +181,6 @@ def _remove(top: Path) -> None:
             f"{top} is left over from a recovery and cannot be removed: {error.strerror}; "
             "remove it, then try again"
         ) from None
-
-
-def _flush_tree(top: Path) -> None:
-    """Call fsync on every file and directory under `top`."""
-    for directory, _subdirectories, files in os.walk(top):
-        for name in files:
-            descriptor = os.open(Path(directory) / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
-        flush_directory(Path(directory))
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,7 +286,7 @@ class Recovery:
     `run` sets this field.
     """
     place: RecoveryDirectory = field(init=False)
-    _running: list[engine_start.StartedEngine] = field(default_factory=list)
+    _running: list[engine_start.StartedEngine | CopyTarget] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.place = RecoveryDirectory(self.config)
@@ -315,15 +301,18 @@ class Recovery:
         yield "copying the engine's data"
         await _run_to_completion(self.place.begin)
         yield "opening the copy without the other managers"
-        source = await self._start(self.place.survivor.name, alone=True)
+        source = await self._start(self.place.survivor.name, alone=True, syncs=False)
+        self._running.append(source)
+        await engine_start.wait_for_engine(source, engine_start.OPEN_S)
         keyring = await self._load_keyring(source)
         fresh = keyring_for_copy(keyring, self.entropy)
         yield "starting a new engine"
-        target = await self._start(self.place.recovered.name)
+        target = CopyTarget(partial(self._start, self.place.recovered.name), self.place.recovered)
+        self._running.append(target)
         copy = StoreCopy(
-            engine_source(source.engine, keyring), target.engine, keyring, fresh, self.entropy
+            engine_source(source.engine, keyring), await target.open(), keyring, fresh, self.entropy
         )
-        async for step in copy.steps(self.contents.root_key):
+        async for step in copy.steps(self.contents.root_key, target.make_durable):
             yield step
         new = NewIncarnation(
             self.contents,
@@ -332,7 +321,7 @@ class Recovery:
             self.entropy,
             is_complete=False,
         )
-        store = await new.open(target.engine, fresh)
+        store = await new.open(copy.target, fresh)
         try:
             self.review = await self._suspend_rights(store)
             incarnation = await new.begin_in(store, self._incarnation_write)
@@ -378,8 +367,10 @@ class Recovery:
         while self._running:
             await self._running.pop().stop()
 
-    async def _start(self, name: str, *, alone: bool = False) -> engine_start.StartedEngine:
-        started = await engine_start.start_private(
+    async def _start(
+        self, name: str, *, alone: bool = False, syncs: bool
+    ) -> engine_start.StartedEngine:
+        return await engine_start.start_private(
             self.config,
             name,
             self.clock,
@@ -388,10 +379,8 @@ class Recovery:
             # old token, the first manager of a cluster would get the old id again.
             cluster_token=f"{self.contents.cluster_id}.{self.entropy.id()}",
             alone=alone,
+            syncs=syncs,
         )
-        self._running.append(started)
-        await engine_start.wait_for_engine(started, OPEN_S)
-        return started
 
     async def _load_keyring(self, source: engine_start.StartedEngine) -> Keyring:
         wrapped = await load_wrapped_keyring(source.engine)

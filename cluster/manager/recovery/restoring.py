@@ -2,7 +2,7 @@
 
 1. Receive the backup, and check its digest.
 2. Mark the data directory as unfinished, and start the storage engine.
-3. Copy the records, and verify the copy.
+3. Copy the records, make the copy durable (see `storage.copy_target`), and verify it.
 4. Verify the audit log, invalidate the old certificates, and begin a new incarnation.
 5. Write the seal file.
 
@@ -23,6 +23,7 @@ nobody automatically:
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 import structlog
@@ -43,6 +44,7 @@ from strongroom.cluster.manager.recovery.suspending import (
     suspend_and_list_rights,
 )
 from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.manager.storage.copy_target import CopyTarget
 from strongroom.cluster.manager.storage.migration import NewIncarnation
 from strongroom.cluster.manager.storage.new_cluster import DataDirectory, Founder
 from strongroom.cluster.protocol.api.admin import (
@@ -126,15 +128,15 @@ class Restorer:
         yield "starting the engine"
         # As in a recovery, with another token, so that old members are no members of this cluster.
         token = f"{contents.cluster_id}.{self.entropy.id()}"
-        started = await engine_start.start_engine(
-            self.config, engine, contents, self.clock, self.entropy, cluster_token=token
+        start = partial(
+            engine_start.start_engine, self.config, engine, contents, self.clock, self.entropy
         )
+        target = CopyTarget(partial(start, cluster_token=token), self.config.engine_dir)
         try:
-            await engine_start.wait_for_engine(started)
             fresh = keyring_for_copy(backup.keyring, self.entropy)
             source = _source_of(backup)
-            copy = StoreCopy(source, started.engine, backup.keyring, fresh, self.entropy)
-            async for step in copy.steps(contents.root_key, total):
+            copy = StoreCopy(source, await target.open(), backup.keyring, fresh, self.entropy)
+            async for step in copy.steps(contents.root_key, target.make_durable, total):
                 yield step
             yield "removing the members of the backup"
             new = NewIncarnation(
@@ -145,7 +147,7 @@ class Restorer:
                 is_complete=False,
                 pauses_rotations=True,
             )
-            store = await new.open(self.measured(started.engine), fresh)
+            store = await new.open(self.measured(copy.target), fresh)
             try:
                 nodes, operators = _list_members(store.view)
                 await self._retain_root_key(store, backup.root_key)
@@ -157,7 +159,7 @@ class Restorer:
                 await store.close()
                 raise
         except BaseException:
-            await started.stop()
+            await target.stop()
             await asyncio.to_thread(directory.remove_unfounded)
             raise
         directory.end_founding()
@@ -165,7 +167,7 @@ class Restorer:
         response = Restored(
             reply=reply, as_of=backup.cover.head.at, nodes=nodes, operators=operators, rights=rights
         )
-        yield RestoredStore(contents, seal_key, started, store, response)
+        yield RestoredStore(contents, seal_key, target.started, store, response)
 
     async def _begin_incarnation(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request

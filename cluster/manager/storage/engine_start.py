@@ -51,6 +51,8 @@ SQLITE_FILE: Final = "store.db"
 MEMBER_DIR: Final = "member"
 PROBE_S: Final = 1.0
 START_TIMEOUT_S: Final = 30.0
+OPEN_S: Final = 120.0
+"""How long to wait for an engine that has data, and may have to replay a large log first."""
 START_POLL_S: Final = 0.1
 log = structlog.get_logger(__name__)
 
@@ -214,11 +216,12 @@ async def start_engine(
     initial_cluster: dict[str, str] | None = None,
     state: etcd_member.ClusterState = "new",
     cluster_token: str = "",
+    syncs: bool = True,
 ) -> StartedEngine:
     """Start the storage engine and return it, without waiting for a quorum.
 
-    `contents` comes from the seal file. The keyword arguments matter only when etcd starts without
-    data:
+    `contents` comes from the seal file. `syncs=False` is only for a copy that a crash discards (see
+    `copy_target`). The other keyword arguments matter only when etcd starts without data:
 
     - `initial_cluster` maps each member's name to its host:port.
     - `state` is "new" to create an etcd cluster, or "existing" to join one.
@@ -226,7 +229,8 @@ async def start_engine(
     """
     config.engine_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     if kind == "sqlite":
-        return StartedEngine(await SqliteEngine.open(config.engine_dir / SQLITE_FILE, clock))
+        path = config.engine_dir / SQLITE_FILE
+        return StartedEngine(await SqliteEngine.open(path, clock, syncs=syncs))
     program = etcd_member.find_etcd(config.etcd)
     authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key)
     hosts = [config.advertise, member_host(config.name)]
@@ -244,6 +248,7 @@ async def start_engine(
         peer_pem=_path_of(identity_fd),
         peer_ca_pem=_path_of(authority_fd),
         inherit=(identity_fd, authority_fd),
+        syncs=syncs,
         allowed_untested=config.allow_untested_etcd or "",
     )
     relay = _build_relay(config, settings, authority) if config.peers else None
@@ -293,6 +298,7 @@ async def start_private(
     *,
     cluster_token: str = "",
     alone: bool = False,
+    syncs: bool = True,
 ) -> StartedEngine:
     """Start a separate etcd that only this manager can reach, to work on a copy of the store.
 
@@ -315,6 +321,7 @@ async def start_private(
             peer_ca_pem=nowhere,
             private=True,
             alone=alone,
+            syncs=syncs,
             allowed_untested=config.allow_untested_etcd or "",
         )
     )

@@ -22,6 +22,7 @@ from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import bundle_response
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
+from strongroom.cluster.host.durable import flush_directory
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.pki import ca
@@ -89,6 +90,7 @@ class DataDirectory:
         """
         self.remove_unfounded()
         self._mark.touch(mode=0o600)
+        flush_directory(self.config.data_dir)
 
     def end_founding(self) -> None:
         """Remove the marker file that flags the new cluster as unfinished.
