@@ -23,7 +23,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.engine.interface import Engine
+from strongroom.cluster.engine.interface import ReplicatedEngine
 from strongroom.cluster.protocol.errors import ClusterError, NoQuorum
 
 log = structlog.get_logger(__name__)
@@ -38,7 +38,7 @@ LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
 """The longer limit that replaces `CUT_OFF_S` while the manager's etcd still has a leader."""
 SILENT_S: Final = 6.0
-"""The limit if etcd does not even report its status, for which it needs no other member."""
+"""The limit if etcd does not even list its members, for which it needs no other member."""
 RETRY_S: Final = 0.1
 
 
@@ -109,7 +109,9 @@ class MajorityWatch:
     `on_silence` is called every second while the local engine has been silent for `SILENT_S`.
     """
 
-    def __init__(self, engine: Engine, majority: Majority, on_silence: Callable[[], None]) -> None:
+    def __init__(
+        self, engine: ReplicatedEngine, majority: Majority, on_silence: Callable[[], None]
+    ) -> None:
         self._engine = engine
         self._majority = majority
         self._on_silence = on_silence
@@ -154,6 +156,16 @@ class MajorityWatch:
             await asyncio.sleep(TICK_S)
             if self._unconfirmed_s > TICK_S:
                 with contextlib.suppress(ClusterError):
-                    if (await self._engine.status()).leader:
+                    if await self._may_have_leader():
                         self._leaderless_s = 0.0
                     self._silent_s = 0.0
+
+    async def _may_have_leader(self) -> bool:
+        """Return False if etcd says that it has no leader. Raises ClusterError if it is silent."""
+        try:
+            return bool((await self._engine.status()).leader)
+        except ClusterError:
+            # Since etcd 3.6, `Status` waits for a lock that a commit holds until the disk has
+            # synced. `MemberList` needs no disk, so a response means that only the disk is slow.
+            await self._engine.membership.members()
+            return True

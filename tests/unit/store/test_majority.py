@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from strongroom.cluster.protocol.errors import NoQuorum
+from strongroom.cluster.engine import etcd, etcd_membership
+from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
 from strongroom.cluster.store import majority
 from strongroom.cluster.store.majority import Majority, MajorityWatch
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
@@ -14,27 +15,38 @@ from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import StoreFixture, build_node_record
 from tests.harness.simulation.skipping_loop import SkippingLoop
 
+STALLED = "stalled"
+
 
 class QuorumlessEngine:
     """A fake storage engine that has lost its quorum, so that its reads time out.
 
-    `status` reports the given `leader`, or hangs if that is None.
+    `status` reports the given `leader`. If that is None, the engine is frozen and every call times
+    out. If it is `STALLED`, only `status` does, as in etcd 3.6 while a commit waits for the disk.
     """
 
     def __init__(self, leader: str | None) -> None:
         self._leader = leader
+        self.membership = self
 
     async def barrier(self) -> int:
         await asyncio.sleep(5)
         raise NoQuorum
 
     async def status(self) -> SimpleNamespace:
-        if self._leader is None:
-            await asyncio.Future()
+        if self._leader in (None, STALLED):
+            await asyncio.sleep(etcd.STATUS_S)
+            raise Unavailable
         return SimpleNamespace(leader=self._leader)
 
+    async def members(self) -> tuple[()]:
+        if self._leader is None:
+            await asyncio.sleep(etcd_membership.RETRY_FOR_S)
+            raise Unavailable
+        return ()
 
-@pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30)])
+
+@pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30), (STALLED, 30)])
 def test_quorum_timeout_is_longer_while_the_storage_engine_still_reports_a_leader(leader, after_s):
     async def measure() -> float:
         state, loop = Majority(), asyncio.get_running_loop()
@@ -100,8 +112,8 @@ async def test_manager_gives_up_queued_changes_only_if_its_peers_can_form_a_majo
     assert set(store.view.nodes) == (set() if active == 3 else {"queued"})
 
 
-@pytest.mark.parametrize("leader", ["", None, "m2"])
-def test_storage_engine_is_reported_unresponsive_only_if_its_status_call_hangs(leader) -> None:
+@pytest.mark.parametrize("leader", ["", None, "m2", STALLED])
+def test_storage_engine_is_reported_unresponsive_only_if_it_responds_to_nothing(leader) -> None:
     async def is_silent() -> bool:
         silence = asyncio.Event()
         watch = MajorityWatch(QuorumlessEngine(leader), Majority(), silence.set)
