@@ -79,6 +79,8 @@ REFUSED = {
 """For each kind of damaged record, the admin's requests about other objects that then fail."""
 WITHOUT_EVICTION = {"cluster", "keyring"}
 
+pytestmark = pytest.mark.needs_sqlite(reason="timers fire early here, which ends leases on etcd")
+
 
 @dataclass(frozen=True)
 class PopulatedStore:

@@ -16,7 +16,7 @@ def test_doctor_reports_world_readable_data_directory_and_stopped_or_locked_mana
             words = ("doctor", "--data-dir", str(data), "--run-dir", str(run), "--format", "json")
             done = shell.run(*words)
             assert done.code == code, done
-            found = json.loads(done.stdout)
+            found = reversed(json.loads(done.stdout))  # the first of equally named checks counts
             return {check["name"]: (check["strength"], check["detail"]) for check in found}
 
         healthy = doctor(0)

@@ -19,6 +19,7 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.host.faketime import require_faketime
+from tests.harness.servers.etcd_cluster import require_etcd
 
 pytestmark = pytest.mark.needs_root
 
@@ -65,7 +66,8 @@ class Site:
         old = self.manager
         old.stop()
         name = f"m{len(self.cluster.managers) + 1}"
-        new = self.manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, None)
+        etcd = require_etcd() if self.cluster.engine == "etcd" else None
+        new = self.manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, etcd)
         if host != "127.0.0.1":
             for port, before in ((new.api_port, old.api_port), (new.join_port, old.join_port)):
                 new.argv[new.argv.index(f"127.0.0.1:{port}")] = f"{host}:{before}"
