@@ -4,6 +4,7 @@ FastAPI's own validation errors quote the request's body, which may contain a se
 here say only what is wrong and where. They never quote the input.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -15,7 +16,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.routing import Match, Route
-from starlette.types import Scope
+from starlette.types import Receive, Scope, Send
 
 from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol import errors
@@ -23,6 +24,7 @@ from strongroom.cluster.protocol import errors
 log = structlog.get_logger(__name__)
 
 CLIENT_GONE: Final = 400
+PART_BYTES: Final = 8 * 1024 * 1024
 REVISION_HEADER: Final = "strongroom-revision"
 _REVISION: Final = "strongroom.revision"
 """The ASGI scope key for a callback that returns the store's revision.
@@ -46,12 +48,25 @@ def add_revision_header(request: Request, revision: Callable[[], str]) -> None:
     request.scope[_REVISION] = revision
 
 
+class _LargeResponse(Response):
+    """A response that is sent in parts, because encrypting it at once would hold the event loop."""
+
+    async def __call__(self, _scope: Scope, _receive: Receive, send: Send) -> None:
+        start = {"status": self.status_code, "headers": self.raw_headers}
+        await send({"type": "http.response.start", **start})
+        for at in range(0, len(self.body), PART_BYTES):
+            await asyncio.sleep(0)
+            part, has_more = self.body[at : at + PART_BYTES], at + PART_BYTES < len(self.body)
+            await send({"type": "http.response.body", "body": part, "more_body": has_more})
+
+
 def json_response(
     content: object, status: int = 200, headers: dict[str, str] | None = None
 ) -> Response:
     """Return `content` as a JSON response with `Cache-Control: no-store`."""
-    return Response(
-        msgspec.json.encode(content),
+    body = msgspec.json.encode(content)
+    return (Response if len(body) <= PART_BYTES else _LargeResponse)(
+        body,
         status,
         {"cache-control": "no-store", **(headers or {})},
         media_type="application/json",

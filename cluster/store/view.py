@@ -19,10 +19,11 @@ Only the module `ingest` changes the view. It applies one revision at a time:
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 import structlog
@@ -120,11 +121,19 @@ class Indexes:
     """Secondary indexes, which find record ids by other fields, such as a task's node."""
 
     def __init__(self) -> None:
-        self._ids: defaultdict[Term, set[str]] = defaultdict(set)
+        self._ids: defaultdict[Term, dict[str, None]] = defaultdict(dict)
+        """The dicts serve as ordered sets, for `scan`."""
 
     def get(self, index: str, term: str) -> frozenset[str]:
         """Return the ids of the records that `index` lists under the value `term`."""
         return frozenset(self._ids.get((index, term), ()))
+
+    def scan(self, index: str, term: str) -> Iterable[str]:
+        """Like `get`, but in the order of indexing, and valid only until the next change.
+
+        Records lie in memory in about that order, so reading many of them is much faster.
+        """
+        return self._ids.get((index, term), ())
 
     def has(self, index: str, term: str) -> bool:
         """Return whether `index` lists any record under the value `term`."""
@@ -137,12 +146,12 @@ class Indexes:
         """
         if before is not None:
             for term in terms_of(before):
-                self._ids[term].discard(before.id)
+                self._ids[term].pop(before.id, None)
                 if not self._ids[term]:
                     del self._ids[term]
         if after is not None:
             for term in terms_of(after):
-                self._ids[term].add(after.id)
+                self._ids[term][after.id] = None
 
 
 def terms_of(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # a case for each kind
@@ -380,6 +389,18 @@ class View:
         """All integrity faults that were found since the store was opened."""
         return tuple(self._faults)
 
+    def freeze(self, *kinds: Kind) -> "View":
+        """Return a view that later changes do not affect, for code that yields while it reads.
+
+        It has only the tables of `kinds`, and no indexes. Any other read raises AttributeError.
+        """
+        frozen = object.__new__(View)
+        for name, table in vars(self).items():
+            if isinstance(table, Table) and table.kind in kinds:
+                setattr(frozen, name, copied := copy(table))
+                copied.rows = table.rows.copy()
+        return frozen
+
     def table(self, kind: Kind) -> Table[Record]:
         """Return the table with the records of `kind`, which must not be `Kind.SECRET_VALUE`."""
         return self._tables[kind]
@@ -503,6 +524,12 @@ class View:
     def receipts_of_secret(self, secret_id: SecretId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return every receipt of a secret."""
         return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
+
+    def scan_receipts(self, of: Literal["node", "secret"], owner_id: str) -> list[ReceiptRecord]:
+        """Return every receipt of a node or secret unsorted, which is several times faster."""
+        self.receipts.check()
+        rows = self.receipts.rows
+        return [rows[key].record for key in self._indexes.scan(f"receipt.{of}", owner_id)]
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
         """Return the services that refer to a secret in any of their specs.

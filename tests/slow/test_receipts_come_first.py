@@ -64,13 +64,13 @@ def build_actions() -> dict[str, Action]:
 ACTIONS = build_actions()
 
 
-def check_receipts(world: CrashableCluster) -> None:
+async def check_receipts(world: CrashableCluster) -> None:
     """Assert that the store has a delivery record for every secret version sent to a node."""
     view = world.lab.view
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
         assert version in held.get(SecretId(secret_id), ()), (node_id, secret_id, version)
-        rows = world.lab.exposure.of_node(AUDITOR, node_id)["receipts"]
+        rows = (await world.lab.exposure.of_node(AUDITOR, node_id))["receipts"]
         assert isinstance(rows, list)
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 
@@ -105,8 +105,8 @@ async def play_story(
     for action in story:
         while not await world.attempt(ACTIONS[action](world)):
             await world.start_manager(Fuse(left.pop(0)) if left else None)
-            check_receipts(world)
-        check_receipts(world)
+            await check_receipts(world)
+        await check_receipts(world)
     return len(world.fuse.steps)
 
 

@@ -181,7 +181,8 @@ class ExposedValues:
         version number). A match in another secret is found only if it is already marked as exposed.
         """
         view = self.store.view
-        recorded = (_record_of(view, secret_id, number) for number in numbers)
+        looked_up = numbers if view.exposed_values.rows else ()
+        recorded = (_record_of(view, secret_id, number) for number in looked_up)
         digests = {record.digest for record in recorded if record is not None}
         for digest in digests:
             for equal in _records_with(view, digest):

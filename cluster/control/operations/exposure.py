@@ -2,11 +2,14 @@
 
 The data comes from receipts, and from the versions that nodes report after a restore. All
 operations are read-only, and no response has a field that could contain a secret value.
+
+A report describes the moment at which it began, although it yields: see `receipt_limits`.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
@@ -26,7 +29,6 @@ from strongroom.cluster.control.rules.delivery.receipts import (
     must_rotate,
     namesakes,
     node_state,
-    receipts_response,
     version_state,
 )
 from strongroom.cluster.control.rules.exposure import eviction_damage, lost_exposure
@@ -59,7 +61,7 @@ class NodePage:
     part: str = ""
     """A filter: only nodes whose name contains this text are listed."""
 
-    def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.NodePaging]:
+    def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.ReceiptPaging]:
         """Select this page from the nodes that are named in `receipts`.
 
         Returns the page's node names, and the pagination fields for the API response.
@@ -81,7 +83,7 @@ class Exposure:
         self._requests = requests
         self._reported = reported
 
-    def where(
+    async def where(
         self,
         principal: Principal,
         name: str,
@@ -90,6 +92,8 @@ class Exposure:
         nodes: int | None = None,
         nodes_after: str = "",
         node: str = "",
+        dropped: int | None = None,
+        dropped_skip: int = 0,
         max_bytes: int | None = None,
     ) -> api.SecretExposure:
         """Report which nodes have received a secret, with totals for each version.
@@ -98,6 +102,8 @@ class Exposure:
         - `nodes` turns on pagination, and is the number of nodes per page.
         - `nodes_after` is the last node name of the previous page.
         - `node` limits the page to node names that contain this text.
+        - `dropped` paginates the receipts of deleted files, and is their number per page.
+        - `dropped_skip` is their number on the previous pages.
         - `max_bytes` limits the size of the response.
 
         Raises SecretNotFound.
@@ -108,24 +114,30 @@ class Exposure:
         stored = view.secrets.get(secret_id)
         secret = stored.record if stored is not None else None
         receipts = [
-            receipt.record
-            for receipt in view.receipts_of_secret(secret_id)
-            if version is None or receipt.record.version == version
+            receipt
+            for receipt in view.scan_receipts("secret", secret_id)
+            if version is None or receipt.version == version
         ]
-        counted = _count_by_version(secret, receipts)
+        view = receipt_limits.freeze_view(view)
+        counted = await _count_by_version(secret, receipts)
         found_name = secret.name if secret is not None else receipts_name(receipts, name)
-        paged: api.NodePaging = {}
+        paged: api.ReceiptPaging = {}
         if nodes is not None:
             names, paged = NodePage(nodes, nodes_after, node).of(receipts)
             receipts = [receipt for receipt in receipts if receipt.node_name in names]
-        listed = newest_receipts(receipts)
+        receipts = await rank_receipts(receipts)
+        if dropped is not None:
+            held = sum(receipt.dropped_at is None for receipt in receipts)
+            paged["dropped_found"] = len(receipts) - held
+            receipts = receipts[:held] + receipts[held + dropped_skip :][:dropped]
+        listed = receipts[:ROWS]
         response: api.SecretExposure = {
             "id": secret_id,
             "name": found_name,
             "removed": secret is None,
             "must_rotate": must_rotate(secret) if secret is not None else "",
             "versions": counted,
-            "receipts": receipts_response(view, listed, principal),
+            "receipts": await receipt_limits.all_rows(view, listed, principal),
             "left_out": len(receipts) - len(listed),
             "versions_left_out": 0,
             "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
@@ -133,9 +145,9 @@ class Exposure:
         }
         if max_bytes is None or receipt_limits.json_size(response) <= max_bytes:
             return response
-        return _shorten_response(view, principal, response, listed, max_bytes)
+        return await _shorten_response(view, principal, response, listed, max_bytes)
 
-    def of_node(
+    async def of_node(
         self, principal: Principal, name: str, *, max_bytes: int | None = None
     ) -> api.NodeExposure:
         """Return each version that a node may have received, and whether it is still in use.
@@ -148,7 +160,7 @@ class Exposure:
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
         view = self._requests.store.view
         node_id = find_node(view, name)
-        receipts = [stored.record for stored in view.receipts_of_node(node_id)]
+        receipts = view.scan_receipts("node", node_id)
         receipts += lost_exposure.unstored_receipts(view, node_id, self._reported)
         exposed, issued = (
             ExposedValues(self._requests.store),
@@ -159,17 +171,19 @@ class Exposure:
         outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
         outcomes += lost_exposure.absent_outcomes(view, receipts)
         reused = exposed.reused(issued) if held != issued else ()
+        outcomes = eviction_damage.with_damaged_secrets(view, node_id, outcomes) if is_gone else []
+        preview = _preview_eviction(view, held)
+        view = receipt_limits.freeze_view(view)
+        receipts = await receipt_limits.sort_paced(receipts, attrgetter("id"))
         response: api.NodeExposure = {
-            **_summary(view, node_id, receipts, reused),
-            "eviction": _preview_eviction(view, held),
-            "secrets": eviction_damage.with_damaged_secrets(view, node_id, outcomes)
-            if is_gone
-            else [],
+            **await _summary(view, node_id, receipts, reused),
+            "eviction": preview,
+            "secrets": outcomes,
         }
-        return _with_receipts(view, response, receipts, reused, max_bytes)
+        return await _with_receipts(view, response, receipts, reused, max_bytes)
 
 
-def _shorten_response(
+async def _shorten_response(
     view: View,
     principal: Principal,
     response: api.SecretExposure,
@@ -189,13 +203,13 @@ def _shorten_response(
         "versions_left_out": len(response["versions"]) - len(versions),
         "receipts": [],
     }
-    rows = receipt_limits.fitting_rows(
+    rows = await receipt_limits.fitting_rows(
         view, listed, max_bytes - receipt_limits.json_size(short), principal=principal
     )
     return {**short, "receipts": rows, "left_out": short["left_out"] + len(listed) - len(rows)}
 
 
-def _with_receipts(
+async def _with_receipts(
     view: View,
     response: api.NodeExposure,
     receipts: Sequence[ReceiptRecord],
@@ -208,20 +222,20 @@ def _with_receipts(
     another version. They are shown as still in use.
     """
     if max_bytes is None:
-        return {
-            **response,
-            "receipts": _mark_reused_as_live(receipts_response(view, receipts), reused),
-        }
+        rows = await _mark_reused_as_live(await receipt_limits.all_rows(view, receipts), reused)
+        await receipt_limits.encode_if_many(rows)
+        return {**response, "receipts": rows}
+    needed = await receipt_limits.needed_of_node(view, receipts, reused)
     names = {receipt.secret_id: receipt.secret_name for receipt in receipts if not receipt.config}
     removed = {key: name for key, name in names.items() if key not in view.secrets.rows}
-    rows = receipt_limits.fitting_rows(
+    rows = await receipt_limits.fitting_rows(
         view,
         receipts,
         max_bytes - receipt_limits.json_size(response),
         reserve=receipt_limits.json_size(list(removed.values())),
-        needed=receipt_limits.needed_of_node(view, receipts, reused),
+        needed=needed,
     )
-    response = {**response, "receipts": _mark_reused_as_live(rows, reused)}
+    response = {**response, "receipts": await _mark_reused_as_live(rows, reused)}
     if len(rows) < len(receipts):
         shown = {row["secret_id"] for row in rows}
         response["left_out"] = len(receipts) - len(rows)
@@ -229,16 +243,16 @@ def _with_receipts(
     return response
 
 
-def _mark_reused_as_live(
+async def _mark_reused_as_live(
     rows: Iterable[api.Receipt], reused: Collection[tuple[SecretId, VersionNumber]]
 ) -> list[api.Receipt]:
     return [
         {**row, "live": True} if (row["secret_id"], row["version"]) in reused else row
-        for row in rows
+        async for row in receipt_limits.paced(rows)
     ]
 
 
-def _summary(
+async def _summary(
     view: View,
     node_id: NodeId,
     receipts: Sequence[ReceiptRecord],
@@ -253,7 +267,7 @@ def _summary(
         name, evicted_at = stored.record.name, stored.record.revoked_at
     else:
         name, evicted_at = next((receipt.node_name for receipt in receipts), node_id), None
-    versions = {(receipt.secret_id, receipt.version) for receipt in receipts}
+    versions = {(r.secret_id, r.version) async for r in receipt_limits.paced(receipts)}
     return {
         "id": node_id,
         "name": name,
@@ -292,18 +306,15 @@ def receipts_name(receipts: Iterable[ReceiptRecord], otherwise: str) -> str:
     return next((receipt.secret_name for receipt in receipts), otherwise)
 
 
-def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
-    """Limit `receipts` to `ROWS` entries.
-
-    Receipts for files that a node still holds have priority, followed by receipts for the newest
-    versions.
-    """
-    if len(receipts) <= ROWS:
-        return receipts
-    ranked = sorted(
-        receipts, key=lambda receipt: (receipt.dropped_at is not None, -receipt.version, receipt.id)
+async def rank_receipts(receipts: Iterable[ReceiptRecord]) -> list[ReceiptRecord]:
+    """Sort a secret's receipts: files that a node still holds first, then the newest versions."""
+    return await receipt_limits.sort_paced(
+        receipts,
+        lambda receipt: receipt.dropped_at is not None,
+        lambda receipt: -receipt.version,
+        attrgetter("node_id"),
+        attrgetter("service_id"),
     )
-    return ranked[:ROWS]
 
 
 def _live_versions(
@@ -323,14 +334,14 @@ def _live_versions(
             yield from ((secret_id, number) for number in live_numbers(stored.record))
 
 
-def _count_by_version(
+async def _count_by_version(
     secret: SecretRecord | None, receipts: Iterable[ReceiptRecord]
 ) -> list[api.VersionCount]:
     """Return the receipt counts of each version that occurs in `receipts`, newest first."""
     issued: Counter[VersionNumber] = Counter()
     acked: Counter[VersionNumber] = Counter()
     held: Counter[VersionNumber] = Counter()
-    for receipt in receipts:
+    async for receipt in receipt_limits.paced(receipts):
         issued[receipt.version] += 1
         acked[receipt.version] += receipt.acked_at is not None
         held[receipt.version] += receipt.dropped_at is None
@@ -343,5 +354,5 @@ def _count_by_version(
             "acknowledged": acked[number],
             "held": held[number],
         }
-        for number in sorted(issued, reverse=True)
+        async for number in receipt_limits.paced(sorted(issued, reverse=True))
     ]

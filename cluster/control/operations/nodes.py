@@ -276,9 +276,7 @@ class Evictions:
         failed = await self._start_rotations(context, held)
         view, now_s = self.requests.store.view, self.requests.clock.now_s()
         outcomes = eviction_report.eviction_outcomes(view, held, now_s, failed)
-        outcomes += lost_exposure.absent_outcomes(
-            view, (receipt.record for receipt in view.receipts_of_node(node_id))
-        )
+        outcomes += lost_exposure.absent_outcomes(view, view.scan_receipts("node", node_id))
         return eviction_damage.with_damaged_secrets(view, node_id, outcomes)
 
     async def _store_reported(self, node_id: ids.NodeId) -> None:
@@ -325,9 +323,7 @@ class Evictions:
         their numbers, keyed by secret id.
         """
         view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
-        issued = eviction_damage.intact_held_versions(
-            view, (receipt.record for receipt in view.receipts_of_node(node_id))
-        )
+        issued = eviction_damage.intact_held_versions(view, view.scan_receipts("node", node_id))
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
         for _ in range(2):
@@ -396,14 +392,14 @@ class Evictions:
     def _build_report(self, node_id: ids.NodeId, report: list[SecretOutcome]) -> EvictionReport:
         view = self.requests.store.view
         stored = view.nodes.get(node_id)
-        receipts = view.receipts_of_node(node_id)
+        receipts = view.scan_receipts("node", node_id)
         return {
             "id": node_id,
             "name": _name_of(view, node_id),
             "state": node_state(view, node_id),
             "evicted_at": iso_time(stored.record.revoked_at) if stored is not None else None,
             "operation": operation_id(node_id),
-            "held": sum(receipt.record.dropped_at is None for receipt in receipts),
+            "held": sum(receipt.dropped_at is None for receipt in receipts),
             "rotating": _count(report, eviction_report.ROTATING),
             "must_rotate": _count(report, eviction_report.MUST_ROTATE),
             "settled": _count(report, eviction_report.NOTHING),
@@ -435,8 +431,8 @@ def _name_of(view: View, node_id: ids.NodeId) -> str:
     stored = view.nodes.get(node_id)
     if stored is not None:
         return stored.record.name
-    receipts = view.receipts_of_node(node_id)
-    return receipts[0].record.node_name if receipts else node_id
+    receipts = view.scan_receipts("node", node_id)
+    return receipts[0].node_name if receipts else node_id
 
 
 def _find_unmarked(

@@ -14,7 +14,7 @@ from functools import cache
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.protocol.api.audit import AuditDelivery
 from strongroom.cluster.protocol.errors import IntegrityError
-from strongroom.cluster.protocol.ids import NodeId, SecretId
+from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
@@ -66,16 +66,16 @@ class DeliveryNames:
     def _find_node(self, node_id: str) -> str:
         if (stored := self._view.nodes.get(node_id)) is not None:
             return stored.record.name
-        receipts = self._view.receipts_of_node(NodeId(node_id))
-        return receipts[0].record.node_name if receipts else ""
+        receipts = self._view.scan_receipts("node", node_id)
+        return receipts[0].node_name if receipts else ""
 
     def _find_resource(self, secret_id: str) -> str:
         if (stored := self._view.source(SecretId(secret_id))) is not None:
             return f"{stored.record.kind}/{stored.record.name}"
-        receipts = self._view.receipts_of_secret(SecretId(secret_id))
+        receipts = self._view.scan_receipts("secret", secret_id)
         if not receipts:
             return ""
-        receipt = receipts[0].record
+        receipt = receipts[0]
         return f"{Kind.CONFIG if receipt.config else Kind.SECRET}/{receipt.secret_name}"
 
 

@@ -59,14 +59,16 @@ class VersionCount(TypedDict):
     held: int
 
 
-class NodePaging(TypedDict):
-    """The pagination fields of a response that lists nodes one page at a time."""
+class ReceiptPaging(TypedDict):
+    """The pagination fields of a response that lists nodes or receipts one page at a time."""
 
     nodes_found: NotRequired[int]
     nodes_next: NotRequired[str | None]
+    dropped_found: NotRequired[int]
+    """The number of receipts of deleted files on all pages, if the request has `dropped`."""
 
 
-class SecretExposure(NodePaging):
+class SecretExposure(ReceiptPaging):
     """A report of which nodes may have received each version of a secret."""
 
     id: str
@@ -194,6 +196,8 @@ def locate_secret(
     nodes: Annotated[int | None, Bounds(ge=1, le=1_000)] = None,
     nodes_after: str = "",
     node: str = "",
+    dropped: Annotated[int | None, Bounds(ge=0, le=1_000)] = None,
+    dropped_skip: Annotated[int, Bounds(ge=0)] = 0,
     max_bytes: Annotated[int | None, Bounds(ge=0)] = None,
 ) -> SecretExposure:
     """Show which nodes may have received each version of a secret.
@@ -204,6 +208,9 @@ def locate_secret(
     To paginate, set `nodes` to the page size. Pass each response's `nodes_next` as `nodes_after`,
     until it is null. In a paginated request, `node` selects the nodes whose names contain that
     text.
+
+    `dropped` paginates the receipts of files that the nodes have deleted, newest version first. It
+    is the page size, and `dropped_skip` is the number to skip. Held files are on every page.
     """
 
 

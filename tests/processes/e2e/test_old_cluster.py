@@ -202,7 +202,8 @@ def check_pages(old: OldCluster) -> None:
         assert seen.status == 200, (path, seen.text[-2000:])
         texts[path] = html.unescape(seen.text)
     shortened = {path for path, text in texts.items() if "older receipts are not shown" in text}
-    assert shortened == {"/secrets/often", "/nodes/n1", "/deliveries"}
+    assert shortened == {"/nodes/n1", "/deliveries"}
+    assert "1 to 50 of " in texts["/secrets/often"]
     for path in ("/nodes/n1", "/deliveries", "/edit/evict?node=n1"):
         assert "/secrets/forgotten" in texts[path]
 

@@ -421,8 +421,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/control/operations/exposure.py",
-                "            if version is None or receipt.record.version == version\n",
-                "            if version is None and receipt.record.dropped_at is None\n",
+                "            if version is None or receipt.version == version\n",
+                "            if version is None and receipt.dropped_at is None\n",
             ),
         ),
         "kill-one,pause-agent",

@@ -123,3 +123,18 @@ async def test_join_api_error_and_log_do_not_echo_the_request(
     assert 400 <= parse_error(response)[0] < 500
     assert CANARY not in response.content.decode().lower()
     assert CANARY not in json.dumps(events).lower()
+
+
+@pytest.mark.parametrize(("size", "parts"), [(10, 1), (11, 2), (30, 3)])
+async def test_large_response_is_sent_whole_in_parts(size: int, parts: int, monkeypatch) -> None:
+    monkeypatch.setattr(error_map, "PART_BYTES", 10)
+    content, messages = "x" * (size - 2), []
+
+    async def send(message) -> None:
+        messages.append(message)
+
+    await error_map.json_response(content)({"type": "http"}, None, send)
+    start, *body = messages
+    assert (b"content-length", str(size).encode()) in start["headers"]
+    assert json.loads(b"".join(part["body"] for part in body)) == content
+    assert [bool(part.get("more_body")) for part in body] == [True] * (parts - 1) + [False]

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.rules import responses
-from strongroom.cluster.control.rules.delivery.receipts import receipts_response
+from strongroom.cluster.control.rules.delivery.receipts import describe_receipt
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol import wire
@@ -220,7 +220,7 @@ async def test_reported_volumes_and_containers_appear_in_tasks_and_delivery_rece
         assert task["error"] == "volume shop_db: the tmpfs is full"
         assert responses.describe_service(lab.view, service)["tasks_failing"] == 1
         (receipt,) = (stored.record for stored in lab.view.receipts.values())
-        assert receipts_response(lab.view, [receipt])[0]["volumes"] == [shown]
+        assert describe_receipt(lab.view, receipt, None)["volumes"] == [shown]
         agent.link.send_as_agent(wire.VolumeReport(service_id, ()))
         await wait_for_status(lab, lambda found: not found.volumes)
 

@@ -324,7 +324,7 @@ async def test_admin_sees_which_secret_versions_missing_from_the_store_are_still
         assert row["outcome"] == "must be rotated"
         assert row["held"] == []
         assert "export" not in row["detail"]
-        receipts = lab.exposure.of_node(ADMIN, "node-of-red")["receipts"]
+        receipts = (await lab.exposure.of_node(ADMIN, "node-of-red"))["receipts"]
         assert {receipt["version"]: receipt["held"] for receipt in receipts} == {
             1: True,
             2: False,

@@ -46,7 +46,7 @@ async def test_secrets_found_on_a_node_after_a_restore_need_rotating_if_the_node
             pass
     if state == "removed":
         await lab.nodes.remove(lab.context(), NODE)
-    preview = exposure.of_node(ADMIN, NODE)
+    preview = await exposure.of_node(ADMIN, NODE)
     assert [row["secret"] for row in preview["eviction"]] == ["newer", "unassigned"]
     assert [row["version_state"] for row in preview["receipts"]] == ["lost", "lost", "primary"]
     for manager in (evictions, lab.evictions):
@@ -78,7 +78,7 @@ async def test_node_eviction_does_not_claim_to_revoke_a_password_missing_from_th
     await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
     await run_managers(rotating)
     assert rotating.party.accepted == {rotating.value()} != {b"first"}
-    (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
+    (row,) = (await lab.exposure.of_node(ADMIN, "n1"))["secrets"]
     assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
 
 
@@ -101,6 +101,6 @@ async def test_report_of_who_received_a_secret_is_marked_incomplete_after_possib
     await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False, is_complete=is_migration)
     await lab.join("new")
-    assert lab.exposure.of_node(ADMIN, NODE)["incomplete"] is not is_migration
-    assert lab.exposure.where(ADMIN, "db")["incomplete"] is not is_migration
-    assert not lab.exposure.of_node(ADMIN, "new")["incomplete"]
+    assert (await lab.exposure.of_node(ADMIN, NODE))["incomplete"] is not is_migration
+    assert (await lab.exposure.where(ADMIN, "db"))["incomplete"] is not is_migration
+    assert not (await lab.exposure.of_node(ADMIN, "new"))["incomplete"]

@@ -90,7 +90,7 @@ async def test_unacknowledged_secret_version_still_counts_as_sent_after_a_rotati
     assert list_pending_versions(lab, node_id) == []
     ended_at = lab.clock.now_s()
     assert lab.receipt(node_id, "db") == msgspec.structs.replace(sent, dropped_at=ended_at)
-    versions = lab.exposure.where(AUDITOR, "db")["versions"]
+    versions = (await lab.exposure.where(AUDITOR, "db"))["versions"]
     assert isinstance(versions, list)
     shown = [
         {key: version[key] for key in ("version", "issued", "acknowledged", "held")}

@@ -83,10 +83,10 @@ async def test_fetch_by_name_returns_the_secret_if_a_config_has_the_same_name(la
 async def test_report_of_a_nodes_deliveries_distinguishes_configs_from_secrets(lab: DispatchLab):
     node_id = await deploy_with_references(lab, APP)
     await deliver(lab, node_id)
-    found = get_receipts(lab.exposure.of_node(ADMIN, "node-of-red"))
+    found = get_receipts(await lab.exposure.of_node(ADMIN, "node-of-red"))
     shown = [(row["secret"], row["config"], row["live"]) for row in found]
     assert sorted(shown) == [("app", False, True), ("app", True, True)]
-    (secret,) = get_receipts(lab.exposure.where(ADMIN, "app"))
+    (secret,) = get_receipts(await lab.exposure.where(ADMIN, "app"))
     assert secret["config"] is False
     # A config needs no rotation: an eviction marks, and rotates, secrets alone.
     response = await lab.evictions.evict(lab.context(), "node-of-red", Eviction(rotate=True))
@@ -112,8 +112,8 @@ async def test_delivery_record_of_a_removed_config_is_kept_but_not_shown_as_a_se
     await lab.configs.remove(lab.context(), "plain")
     for name in ("plain", config_id):
         with pytest.raises(SecretNotFound):
-            lab.exposure.where(ADMIN, name)
-    (row,) = get_receipts(lab.exposure.of_node(ADMIN, "node-of-red"))
+            await lab.exposure.where(ADMIN, name)
+    (row,) = get_receipts(await lab.exposure.of_node(ADMIN, "node-of-red"))
     assert row["version_state"] == "removed"
     assert row["live"] is False
     assert row["config"] is True

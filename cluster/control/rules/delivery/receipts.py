@@ -5,7 +5,6 @@ are shown to operators. A reported deletion never removes the receipt, because a
 can lie. Source: docs/design/internals.md#receipts-and-barriers.
 """
 
-from collections.abc import Iterable
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
@@ -60,9 +59,7 @@ def find_secret(view: View, name: str) -> ids.SecretId:
     if stored is not None and stored.record.name == name:
         return ids.SecretId(stored.record.id)
     receipts = (receipt.record for receipt in view.receipts.values() if not receipt.record.config)
-    if ids.is_id(name) and any(
-        not r.record.config for r in view.receipts_of_secret(ids.SecretId(name))
-    ):
+    if ids.is_id(name) and any(not r.config for r in view.scan_receipts("secret", name)):
         return ids.SecretId(name)
     removed = [
         receipt
@@ -83,7 +80,7 @@ def find_node(view: View, name: str) -> ids.NodeId:
     stored = view.node_by_name(name)
     if stored is not None:
         return ids.NodeId(stored.record.id)
-    if ids.is_id(name) and (view.nodes.get(name) or view.receipts_of_node(ids.NodeId(name))):
+    if ids.is_id(name) and (view.nodes.get(name) or view.scan_receipts("node", name)):
         return ids.NodeId(name)
     wanted = name.lower()
     evicted = [n.record for n in view.nodes.values() if n.record.name.lower() == wanted]
@@ -195,29 +192,16 @@ def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> b
     )
 
 
-def receipts_response(
-    view: View, receipts: Iterable[ReceiptRecord], principal: Principal | None = None
-) -> list[Receipt]:
-    """Convert receipts to API rows, sorted by secret, version (newest first), node and service.
+def describe_receipt(view: View, receipt: ReceiptRecord, principal: Principal | None) -> Receipt:
+    """Convert a receipt to an API row.
 
-    If `principal` is not allowed to see a service, the service's name is left blank. The row
+    If `principal` is not allowed to see the service, the service's name is left blank. The row
     remains, because the operator needs to know which nodes may have the secret.
     """
-    states: dict[ids.NodeId, str] = {}
-    rows = []
-    for receipt in receipts:
-        if receipt.node_id not in states:
-            states[receipt.node_id] = node_state(view, receipt.node_id)
-        row = _receipt_response(view, receipt, states[receipt.node_id])
-        if principal is not None and not _is_service_visible(view, principal, receipt):
-            row["service"], row["volumes"] = "", []
-        rows.append(row)
-    return sorted(rows, key=row_order)
-
-
-def row_order(row: Receipt) -> tuple[str, int, str, str]:
-    """Return the key by which a response's receipts are sorted."""
-    return row["secret"], -row["version"], row["node"], row["service"]
+    row = _receipt_response(view, receipt)
+    if principal is not None and not _is_service_visible(view, principal, receipt):
+        row["service"], row["volumes"] = "", []
+    return row
 
 
 def _is_service_visible(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
@@ -252,7 +236,7 @@ def _state_of(secret: secrets.VersionedRecord | None, receipt: ReceiptRecord) ->
     return version_state(secret, receipt.version)
 
 
-def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt:
+def _receipt_response(view: View, receipt: ReceiptRecord) -> Receipt:
     is_damaged = is_source_damaged(view, receipt)
     stored = None if is_damaged else view.source(receipt.secret_id)
     secret = stored.record if stored is not None else None
@@ -268,7 +252,7 @@ def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt
         and any(owed.version == receipt.version for owed in secret.revocations),
         "node": receipt.node_name,
         "node_id": receipt.node_id,
-        "node_state": state,
+        "node_state": node_state(view, receipt.node_id),
         "service": receipt.service_name,
         "service_gone": not view.services.is_damaged(receipt.service_id)
         and view.services.get(ids.ServiceId(receipt.service_id)) is None,

@@ -4,12 +4,14 @@ A secret whose record is damaged cannot be marked as exposed or rotated. Its row
 built from the evicted node's receipts instead. The other secrets are still rotated.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
 from strongroom.cluster.control.rules.delivery.receipts import held_versions
 from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE
 from strongroom.cluster.control.rules.exposure.lost_exposure import exposed_by_receipt
+from strongroom.cluster.control.rules.recovery.restored import REPORTED
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
@@ -38,11 +40,16 @@ def intact_held_versions(
 
     `receipts` holds the receipts of that node. Secrets whose records are damaged are skipped.
     """
-    held: dict[SecretId, set[VersionNumber]] = {}
+    held = defaultdict[SecretId, set[VersionNumber]](set)
     for receipt in receipts:
-        if not view.secrets.is_damaged(receipt.secret_id):
-            held.setdefault(receipt.secret_id, set()).update(exposed_by_receipt(view, receipt))
-    return {secret_id: frozenset(numbers) for secret_id, numbers in held.items()}
+        held[receipt.secret_id].add(receipt.version)
+        if receipt.service_id == REPORTED:
+            held[receipt.secret_id] |= exposed_by_receipt(view, receipt)
+    return {
+        secret_id: frozenset(numbers)
+        for secret_id, numbers in held.items()
+        if not view.secrets.is_damaged(secret_id)
+    }
 
 
 def with_damaged_secrets(
@@ -55,7 +62,7 @@ def with_damaged_secrets(
     """
     names = {
         receipt.record.secret_id: receipt.record.secret_name
-        for receipt in view.receipts_of_node(node_id)
+        for receipt in (view.receipts_of_node(node_id) if view.secrets.has_damage else ())
         if not receipt.record.config and view.secrets.is_damaged(receipt.record.secret_id)
     }
     held = held_versions(view, node_id) if names else {}

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
-from strongroom.cluster.control.operations.exposure import newest_receipts
+from strongroom.cluster.control.operations.exposure import ROWS, rank_receipts
 from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.delivery import receipt_limits
-from strongroom.cluster.control.rules.delivery.receipts import must_rotate, receipts_response
+from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.protocol.api import exposure as api
-from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
@@ -26,7 +26,7 @@ class Deliveries:
 
     requests: Requests
 
-    def matrix(
+    async def matrix(
         self,
         principal: Principal,
         *,
@@ -71,19 +71,15 @@ class Deliveries:
 
         wanted = (stored for stored in candidates if is_wanted(stored.record))
         page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))
-        receipts = {
-            secret["id"]: [
-                stored.record
-                for stored in view.receipts_of_secret(SecretId(secret["id"]))
-                if node in stored.record.node_name
-            ]
-            for secret in page.entries
-        }
-        found = sorted(
-            {receipt.node_name for of_secret in receipts.values() for receipt in of_secret}
-        )
+        receipts = [view.scan_receipts("secret", secret["id"]) for secret in page.entries]
+        view = receipt_limits.freeze_view(view)
+        named = {r.node_name async for r in receipt_limits.paced(chain(*receipts))}
+        found = sorted(name for name in named if node in name)
         names = [name for name in found if name > nodes_after][:NODES]
-        shown = [[r for r in of_secret if r.node_name in names] for of_secret in receipts.values()]
+        shown = [
+            await rank_receipts(r for r in of_secret if r.node_name in names)
+            for of_secret in receipts
+        ]
         response: api.DeliveryMatrix = {
             "secrets": page.entries,
             "next": page.next,
@@ -92,23 +88,25 @@ class Deliveries:
             "nodes_found": len(found),
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
-        listed = [receipt for of_secret in shown for receipt in newest_receipts(of_secret)]
+        listed = [receipt for of_secret in shown for receipt in of_secret[:ROWS]]
         if max_bytes is None:
-            rows = receipts_response(view, listed, principal)
+            rows = await receipt_limits.all_rows(view, listed, principal)
         else:
-            cells = receipt_limits.newest_of_each(
+            cells = await receipt_limits.newest_of_each(
                 listed, lambda receipt: (receipt.secret_id, receipt.node_name)
             )
             # In each secret's own list, the first row has no comma.
             room = max_bytes - receipt_limits.json_size(response) + sum(map(bool, shown)) - 1
-            rows = receipt_limits.fitting_rows(
+            rows = await receipt_limits.fitting_rows(
                 view, listed, room, needed=cells, principal=principal
             )
         by_id = {secret["id"]: secret for secret in page.entries}
-        for row in rows:
-            by_id[row["secret_id"]]["receipts"].append(row)
         if left_out := sum(map(len, shown)) - len(rows):
             response["left_out"] = left_out
+        for row in rows:
+            by_id[row["secret_id"]]["receipts"].append(row)
+        rows.clear()  # so that each row is freed when it is encoded
+        await receipt_limits.encode_if_many(*(secret["receipts"] for secret in page.entries))
         return response
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.protocol.api.topology import NotGiven
-from strongroom.cluster.protocol.ids import NodeId, SecretId
+from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
@@ -24,7 +24,7 @@ def find_given(view: View, node: NodeRecord) -> set[str]:
     """Return the ids of the secrets and configs that a node is known to have received."""
     status = view.node_statuses.get(node.id)
     reported = (lost.secret_id for lost in (status.record.lost if status else ()))
-    recorded = (stored.record.secret_id for stored in view.receipts_of_node(NodeId(node.id)))
+    recorded = (receipt.secret_id for receipt in view.scan_receipts("node", node.id))
     return {*recorded, *reported}
 
 

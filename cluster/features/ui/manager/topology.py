@@ -103,10 +103,14 @@ def topology(
     )
     found = view.secret_by_name(secret) if secret else None
     chosen = SecretId(found.record.id) if found is not None else None
+    held = _list_held(view, chosen) if chosen else []
     result: Topology
     if len(nodes) <= DETAILED:
         most = SERVICES if services is None else services
-        result = {"found": len(nodes), "nodes": [_node(view, node, most, chosen) for node in nodes]}
+        result = {
+            "found": len(nodes),
+            "nodes": [_node(view, node, most, chosen, held) for node in nodes],
+        }
     else:
         nodes = [node for node in nodes if node.revoked_at is None]
         result = _groups(view, nodes, chosen)
@@ -118,7 +122,7 @@ def topology(
     if waiting := sorted(service.name for service in short):
         result["waiting"], result["waiting_found"] = waiting[:NAMED], len(waiting)
     if secret:
-        result["chosen"] = None if chosen is None else _spread_of(view, chosen)
+        result["chosen"] = None if chosen is None else _spread_of(held)
     return result
 
 
@@ -134,12 +138,13 @@ def _add_not_given(
         result["chosen_not_given"] = sum(chosen not in find_given(view, node) for node in nodes)
 
 
-def _spread_of(view: View, secret_id: SecretId) -> SecretSpread:
-    held = [
-        stored.record
-        for stored in view.receipts_of_secret(secret_id)
-        if not stored.record.dropped_at
+def _list_held(view: View, secret_id: SecretId) -> list[ReceiptRecord]:
+    return [
+        receipt for receipt in view.scan_receipts("secret", secret_id) if not receipt.dropped_at
     ]
+
+
+def _spread_of(held: list[ReceiptRecord]) -> SecretSpread:
     return {
         "nodes": len({receipt.node_id for receipt in held}),
         "services": len({receipt.service_id for receipt in held}),
@@ -154,7 +159,9 @@ def _manager(view: View, manager_id: str) -> str | None:
 # --- node by node ---------------------------------------------------------------------------------
 
 
-def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> TopologyNode:
+def _node(
+    view: View, node: NodeRecord, most: int, chosen: SecretId | None, of_chosen: list[ReceiptRecord]
+) -> TopologyNode:
     node_id = NodeId(node.id)
     state = node_state(view, node_id)
     status = view.node_statuses.get(node_id)
@@ -164,12 +171,7 @@ def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> T
         for service_id in (names if state != EVICTED else ())
         if (found := view.tasks.get_intact(task_id(service_id, node_id))) is not None
     }
-    of_chosen = (stored.record for stored in view.receipts_of_secret(chosen)) if chosen else ()
-    holders = {
-        receipt.service_id
-        for receipt in of_chosen
-        if receipt.node_id == node_id and not receipt.dropped_at
-    }
+    holders = {receipt.service_id for receipt in of_chosen if receipt.node_id == node_id}
     ordered = sorted(names, key=lambda key: (not errors.get(key), key not in holders, names[key]))
     services = [_service(view, node_id, key, names[key], chosen) for key in ordered[:most]]
     for service, service_id in zip(services, ordered, strict=False):
@@ -193,7 +195,7 @@ def _service_names(view: View, node_id: NodeId, *, evicted: bool) -> dict[Servic
     For an evicted node, these are the services whose secrets it may still have.
     """
     if evicted:
-        held = (stored.record for stored in view.receipts_of_node(node_id))
+        held = view.scan_receipts("node", node_id)
         return {
             receipt.service_id: receipt.service_name for receipt in held if not receipt.dropped_at
         }
@@ -305,11 +307,9 @@ def _find_newest_change(
         for task in view.tasks_of_service(ServiceId(service.id))
     }
     reached = wanted & {
-        stored.record.node_id
-        for stored in view.receipts_of_secret(secret_id)
-        if stored.record.version == version
-        and stored.record.acked_at
-        and not stored.record.dropped_at
+        receipt.node_id
+        for receipt in _list_held(view, secret_id)
+        if receipt.version == version and receipt.acked_at
     }
     change: NewestChange = {
         "secret": name,

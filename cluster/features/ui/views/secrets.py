@@ -8,7 +8,7 @@ from typing import Final
 from strongroom.cluster.features.ui import deliveries, lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
-from strongroom.cluster.features.ui.listing import Searchable, label_filters
+from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row, label_filters
 from strongroom.cluster.features.ui.timeline import timeline
 from strongroom.cluster.protocol.api import exposure as exposure_api
 from strongroom.cluster.protocol.api.access import list_secret_access
@@ -127,9 +127,16 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     """
     name = query["name"]
     node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
+    first = first_row(query)
     where = client.send(
         exposure_api.locate_secret(
-            name, nodes=NODES, node=node_part, nodes_after=nodes_after, max_bytes=client.max_bytes
+            name,
+            nodes=NODES,
+            node=node_part,
+            nodes_after=nodes_after,
+            dropped=ROWS,
+            dropped_skip=first,
+            max_bytes=client.max_bytes,
         )
     )
     try:
@@ -158,6 +165,9 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "next": where.get("nodes_next"),
         "node_part": node_part,
         "nodes_after": nodes_after,
+        "first": first,
+        "dropped_found": (dropped := where.get("dropped_found", 0)),
+        "dropped_shown": len(range(first, dropped)[:ROWS]),
         "left_out": where.get("left_out", 0),
         "retention_days": deliveries.RETENTION_DAYS,
     }

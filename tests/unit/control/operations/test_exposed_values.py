@@ -75,12 +75,12 @@ def get_exposure_warning(lab: DispatchLab, name: str = "db") -> object:
     return lab.secrets.inspect(AUDITOR, name)["must_rotate"]
 
 
-def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
+async def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
     """Return what a thief would gain from the test's node, as a pair. The first item counts the
     secret versions that the node received and that are still valid. The second names the secrets
     that must be rotated if the node is evicted.
     """
-    shown: dict[str, Any] = lab.exposure.of_node(AUDITOR, NODE)
+    shown: dict[str, Any] = await lab.exposure.of_node(AUDITOR, NODE)
     assert sum(row["live"] for row in shown["receipts"]) == shown["live"]
     return shown["live"], [row["secret"] for row in shown["eviction"]]
 
@@ -98,7 +98,7 @@ async def test_secret_stays_flagged_as_compromised_if_a_rotation_reuses_the_leak
         assert response["must_rotate"] == MARK
         assert await prune(lab)
         assert get_exposure_warning(lab) == MARK
-        assert get_live_exposure(lab) == (1, ["db"])
+        assert await get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
 
 
@@ -112,7 +112,7 @@ async def test_rotating_to_a_different_value_clears_the_warning_about_a_compromi
     assert "exposed_by" not in await rotate(lab, value)
     await prune(lab)
     assert get_exposure_warning(lab) == ""
-    assert get_live_exposure(lab) == (0, [])
+    assert await get_live_exposure(lab) == (0, [])
 
 
 async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_is_rotated(
@@ -124,7 +124,7 @@ async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_i
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy), ())
     other = DispatchLab(stores, await stores.open("m2"))
     assert (await rotate(other, STOLEN))["must_rotate"] == MARK
-    assert get_live_exposure(other) == (1, ["db"])
+    assert await get_live_exposure(other) == (1, ["db"])
 
 
 @format_2
@@ -151,7 +151,7 @@ async def test_secret_version_that_repeats_a_leaked_value_counts_as_compromised(
     await prune(lab, keep=5)
     await evict(lab, rotate=False)
     assert get_exposure_warning(lab) == ""
-    assert get_live_exposure(lab) == (1, ["db"])
+    assert await get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
     await rotate(lab, b"fresh")
     response = await lab.versions.rollback(lab.context(), "db", Rollback(version=2))
@@ -171,7 +171,7 @@ async def test_new_secret_that_reuses_a_compromised_value_is_flagged_as_compromi
     await lab.secrets.remove(lab.context(), "db")
     for _ in range(5):
         assert (await create_secret(lab, "db", STOLEN, ADMIN))["must_rotate"] == MARK
-        assert get_live_exposure(lab) == (1, ["db"])
+        assert await get_live_exposure(lab) == (1, ["db"])
         await lab.secrets.remove(lab.context(), "db")
     assert len(lab.view.exposed_values.values()) == 2, "repetitions do not add up"
 

@@ -32,7 +32,7 @@ async def test_secret_where_command_lists_versions_nodes_and_services(lab: Dispa
     node_id = await lab.deploy_service("db")
     issued_at = lab.clock.now()
     await deliver(lab, node_id, ack=False)
-    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
+    (row,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
     assert row["version"] == 1
     assert row["version_state"] == "primary"
     assert row["live"] is True
@@ -45,7 +45,7 @@ async def test_secret_where_command_lists_versions_nodes_and_services(lab: Dispa
     await deliver(lab, node_id)
     await lab.rotate("db", b"second")
     await deliver(lab, node_id)
-    response = lab.exposure.where(AUDITOR, "db")
+    response = await lab.exposure.where(AUDITOR, "db")
     second, first = get_receipts(response)
     assert second["version"] == 2
     assert first["version"] == 1
@@ -72,7 +72,9 @@ async def test_secret_where_command_lists_versions_nodes_and_services(lab: Dispa
             "held": 0,
         },
     ]
-    assert [row["version"] for row in get_receipts(lab.exposure.where(AUDITOR, "db", 1))] == [1]
+    assert [row["version"] for row in get_receipts(await lab.exposure.where(AUDITOR, "db", 1))] == [
+        1
+    ]
 
 
 async def test_table_of_which_node_has_which_secret_is_paginated_on_both_axes(
@@ -81,25 +83,25 @@ async def test_table_of_which_node_has_which_secret_is_paginated_on_both_axes(
     monkeypatch.setattr(deliveries, "NODES", 1)
     await deliver(lab, await lab.deploy_service("db", "key"))
     await deliver(lab, await lab.deploy_service("mail", service="web"))
-    whole = Deliveries(lab.requests).matrix(AUDITOR, limit=10)
+    whole = await Deliveries(lab.requests).matrix(AUDITOR, limit=10)
     assert whole["nodes"] == ["node-of-red"]
     assert whole["nodes_found"] == 2
     assert whole["next"] is None
     assert whole["nodes_next"] == "node-of-red"
-    second = Deliveries(lab.requests).matrix(AUDITOR, limit=10, nodes_after="node-of-red")
+    second = await Deliveries(lab.requests).matrix(AUDITOR, limit=10, nodes_after="node-of-red")
     assert second["nodes"] == ["node-of-web"]
     assert second["nodes_next"] is None
-    first = Deliveries(lab.requests).matrix(AUDITOR, limit=1)
+    first = await Deliveries(lab.requests).matrix(AUDITOR, limit=1)
     assert first["next"] == "db"
     assert len(get_matrix_rows(first)) == 1
-    searched = Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
+    searched = await Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
     held = {
         str(row["name"]): [row["node"] for row in get_receipts(row)]
         for row in get_matrix_rows(searched)
     }
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
-    (key,) = get_matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
+    (key,) = get_matrix_rows(await Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
     assert key["name"] == "key"
     assert key["must_rotate"] == ""
 
@@ -113,22 +115,22 @@ async def test_secret_where_command_is_paginated_by_node(lab: DispatchLab) -> No
     await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
 
-    def page(**query: str) -> tuple[list[object], object, object]:
-        response = lab.exposure.where(AUDITOR, "db", nodes=1, **query)
-        assert response["versions"] == lab.exposure.where(AUDITOR, "db")["versions"]
+    async def page(**query: str) -> tuple[list[object], object, object]:
+        response = await lab.exposure.where(AUDITOR, "db", nodes=1, **query)
+        assert response["versions"] == (await lab.exposure.where(AUDITOR, "db"))["versions"]
         names = [row["node"] for row in get_receipts(response)]
         return names, response["nodes_found"], response["nodes_next"]
 
-    assert page() == (["node-of-red"], 2, "node-of-red")
-    assert page(nodes_after="node-of-red") == (["node-of-web"], 2, None)
-    assert page(node="web") == (["node-of-web"], 1, None)
+    assert await page() == (["node-of-red"], 2, "node-of-red")
+    assert await page(nodes_after="node-of-red") == (["node-of-web"], 2, None)
+    assert await page(node="web") == (["node-of-web"], 1, None)
 
 
 async def test_delivery_matrix_hides_secrets_outside_a_deployers_scope(lab: DispatchLab) -> None:
     await deliver(lab, await lab.deploy_service("db"))
     outsider = build_operator("eve", Role.DEPLOYER, team="blue")
-    assert Deliveries(lab.requests).matrix(outsider, limit=10)["secrets"] == []
-    assert Deliveries(lab.requests).matrix(outsider, limit=10)["nodes"] == []
+    assert (await Deliveries(lab.requests).matrix(outsider, limit=10))["secrets"] == []
+    assert (await Deliveries(lab.requests).matrix(outsider, limit=10))["nodes"] == []
 
 
 def get_matrix_rows(response: dict[str, object]) -> list[dict[str, object]]:
@@ -139,13 +141,13 @@ def get_matrix_rows(response: dict[str, object]) -> list[dict[str, object]]:
 async def test_delivery_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: DispatchLab):
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
-    (first,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
+    (first,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
     (service_id,) = assignments_of(lab.view, node_id)
     for _ in range(2):
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
         lab.clock.advance(60)
         await deliver(lab, node_id)
-    (again,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
+    (again,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
     assert again["since"] == first["since"]
     assert again["issued_at"] != first["issued_at"]
 
@@ -156,7 +158,7 @@ async def test_report_of_secrets_a_node_received_survives_its_eviction_and_delet
     node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.evict(node_id)
-    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    response = await lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["id"] == node_id
     assert response["state"] == "evicted"
     assert response["evicted_at"] is not None
@@ -168,7 +170,7 @@ async def test_report_of_secrets_a_node_received_survives_its_eviction_and_delet
         await lab.run_rounds(lab.duty(), rounds=1)
     assert lab.view.nodes.get(node_id) is None
     for name in ("node-of-red", "NODE-OF-RED", node_id):
-        later = lab.exposure.of_node(AUDITOR, name)
+        later = await lab.exposure.of_node(AUDITOR, name)
         assert later["id"] == node_id
         assert later["name"] == "node-of-red"
         assert later["state"] == "removed"
@@ -180,11 +182,11 @@ async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> 
     await deliver(lab, old)
     await lab.evict(old)
     new = await lab.join("node-of-red")
-    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    response = await lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["id"] == new
     assert response["same_name"] == [old]
     assert get_receipts(response) == []
-    assert len(get_receipts(lab.exposure.of_node(AUDITOR, old))) == 1
+    assert len(get_receipts(await lab.exposure.of_node(AUDITOR, old))) == 1
 
 
 async def test_report_on_an_evicted_node_shows_no_valid_secrets_once_they_are_rotated(
@@ -196,7 +198,7 @@ async def test_report_on_an_evicted_node_shows_no_valid_secrets_once_they_are_ro
     for value in (b"second", b"third"):
         await lab.rotate("db", value)
         await lab.run_rounds(lab.duty())
-    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    response = await lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["versions"] == 1
     assert response["live"] == 0
 
@@ -209,14 +211,14 @@ async def test_delivery_receipts_of_a_removed_secret_are_shown_until_retention_e
     await lab.remove_service("red")
     await lab.receipts.record_wipe(node_id)
     await lab.secrets.remove(lab.context(), "db")
-    response = lab.exposure.where(AUDITOR, "db")
+    response = await lab.exposure.where(AUDITOR, "db")
     assert response["removed"] is True
     assert response["name"] == "db"
     (row,) = get_receipts(response)
     assert row["version_state"] == "removed"
     assert row["live"] is False
     assert row["service_gone"] is True
-    assert get_receipts(lab.exposure.where(AUDITOR, str(response["id"]))) == [row]
+    assert get_receipts(await lab.exposure.where(AUDITOR, str(response["id"]))) == [row]
     await lab.run_rounds(lab.duty(), rounds=1)
     lab.clock.advance(RECEIPT_RETENTION_S - 60)
     await lab.run_rounds(lab.duty(), rounds=1)
@@ -225,7 +227,7 @@ async def test_delivery_receipts_of_a_removed_secret_are_shown_until_retention_e
     await lab.run_rounds(lab.duty(), rounds=1)
     assert len(lab.view.receipts) == 0
     with pytest.raises(SecretNotFound):
-        lab.exposure.where(AUDITOR, "db")
+        await lab.exposure.where(AUDITOR, "db")
 
 
 async def test_delivery_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> None:
@@ -245,7 +247,7 @@ async def test_secret_still_counts_as_exposed_after_the_node_claims_to_have_wipe
     node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)
-    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    response = await lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["held"] == 0
     assert response["versions"] == 2
     assert response["live"] == 2, "what a node reports does not make a version safe"
@@ -255,10 +257,10 @@ async def test_secret_where_command_shows_down_and_evicted_nodes(lab: DispatchLa
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.set_node_state(node_id, NodeState.DOWN)
-    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
+    (row,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
     assert row["node_state"] == "down"
     await lab.evict(node_id)
-    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
+    (row,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
     assert row["node_state"] == "evicted"
 
 
@@ -269,16 +271,16 @@ async def test_deployer_may_ask_which_nodes_received_a_secret_only_for_their_own
     await lab.create_secret("blue-key", team="blue")
     await lab.join("n1")
     for principal in (ADMIN, AUDITOR, DEPLOYER):
-        assert lab.exposure.where(principal, "red-key")["receipts"] == []
+        assert (await lab.exposure.where(principal, "red-key"))["receipts"] == []
     for name in ("blue-key", "no-such"):
         with pytest.raises(PermissionDenied):
-            lab.exposure.where(DEPLOYER, name)
+            await lab.exposure.where(DEPLOYER, name)
     with pytest.raises(PermissionDenied):
-        lab.exposure.of_node(DEPLOYER, "n1")
+        await lab.exposure.of_node(DEPLOYER, "n1")
     with pytest.raises(SecretNotFound):
-        lab.exposure.where(AUDITOR, "no-such")
+        await lab.exposure.where(AUDITOR, "no-such")
     with pytest.raises(NodeNotFound):
-        lab.exposure.of_node(AUDITOR, "no-such")
+        await lab.exposure.of_node(AUDITOR, "no-such")
 
 
 async def test_exposure_reports_contain_no_secret_value(lab: DispatchLab) -> None:
@@ -287,7 +289,7 @@ async def test_exposure_reports_contain_no_secret_value(lab: DispatchLab) -> Non
     await lab.create_service("red", "db")
     await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
-    responses = (lab.exposure.where(ADMIN, "db"), lab.exposure.of_node(ADMIN, "n1"))
+    responses = (await lab.exposure.where(ADMIN, "db"), await lab.exposure.of_node(ADMIN, "n1"))
     assert all(get_receipts(response) for response in responses)
     assert "canary" not in str(responses)
 
@@ -324,7 +326,7 @@ async def test_truncated_delivery_report_still_counts_all_deliveries(lab: Dispat
     assert stored is not None
     for receipt in build_view_with_receipts(stored.record.id, ROWS + 10).receipts.values():
         lab.view.put(receipt)
-    response = lab.exposure.where(build_operator("ada", ADMIN.role), "db")
+    response = await lab.exposure.where(build_operator("ada", ADMIN.role), "db")
     assert len(get_receipts(response)) == ROWS
     assert response["left_out"] == 10
     versions = response["versions"]
@@ -351,12 +353,12 @@ async def test_secret_where_command_hides_other_teams_service_names_from_a_deplo
         await lab.create_service(name, "db", labels={"team": name}, uid=uid)
     await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
-    shown = get_receipts(lab.exposure.where(DEPLOYER, "db"))
+    shown = get_receipts(await lab.exposure.where(DEPLOYER, "db"))
     assert [(row["node"], row["service"]) for row in shown] == [("n1", ""), ("n1", "red")]
-    assert [row["service"] for row in get_receipts(lab.exposure.where(AUDITOR, "db"))] == [
+    assert [row["service"] for row in get_receipts(await lab.exposure.where(AUDITOR, "db"))] == [
         "blue",
         "red",
     ]
     for name in ("red", "blue"):
         await lab.services.remove(lab.context(), name)
-    assert get_receipts(lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"
+    assert get_receipts(await lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"

@@ -63,7 +63,7 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
         await duty.round()
         await lab.run_rounds(lab.duty())
         lab.clock.advance(step_s)
-    (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
+    (row,) = (await lab.exposure.of_node(ADMIN, "n1"))["secrets"]
     return row
 
 
@@ -192,7 +192,9 @@ async def test_eviction_warns_if_the_hook_needed_to_revoke_a_password_was_remove
     assert row["versions"] == [2]
     assert "no longer has hook party" in row["detail"]
     assert b"first" not in rotating.party.accepted
-    (*_, newest) = sorted(lab.exposure.of_node(ADMIN, "n1")["receipts"], key=itemgetter("version"))
+    (*_, newest) = sorted(
+        (await lab.exposure.of_node(ADMIN, "n1"))["receipts"], key=itemgetter("version")
+    )
     assert newest["version"] == 2
     assert newest["revocation_owed"] is True
 

@@ -115,7 +115,7 @@ async def test_eviction_rotates_secrets_that_have_a_rotation_schedule_and_lists_
 ):
     await join_node_with_secrets(lab, "db", "key")
     await add_schedule(lab, "db")
-    assert lab.exposure.of_node(AUDITOR, NODE)["eviction"] == [
+    assert (await lab.exposure.of_node(AUDITOR, NODE))["eviction"] == [
         {"secret": "db", "versions": [1], "rotates": True},
         {"secret": "key", "versions": [1], "rotates": False},
     ]

@@ -77,7 +77,7 @@ async def test_eviction_lists_a_damaged_secret_and_rotates_the_intact_secret(rot
         await duty.round()
         await lab.run_rounds(lab.duty())
     assert rotating.party.accepted == {rotating.value(2)}
-    exposure = lab.exposure.of_node(ADMIN, "n1")
+    exposure = await lab.exposure.of_node(ADMIN, "n1")
     assert get_outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}
     (row,) = (row for row in exposure["receipts"] if row["secret"] == "key")
     assert row["version_state"] == "damaged"
@@ -105,7 +105,7 @@ async def test_node_can_be_evicted_despite_a_damaged_store_record(
     assert is_removed(rotating)
     assert set(get_outcomes(body)) == {"db", "key"}
     assert body["settled"] == 0
-    exposure = rotating.control.exposure.of_node(ADMIN, rotating.node_id)
+    exposure = await rotating.control.exposure.of_node(ADMIN, rotating.node_id)
     assert get_outcomes(exposure) == get_outcomes(body)
 
 

@@ -71,7 +71,7 @@ async def test_each_audit_filter_selects_only_matching_entries(
     context = lab.context()
     await lab.secrets.set_labels(context, "db", LabelChange(add={"a": "b"}))
     with pytest.raises(PermissionDenied):
-        lab.exposure.of_node(DEPLOYER, "n1")
+        await lab.exposure.of_node(DEPLOYER, "n1")
     await lab.refusals.flush(lab.store)
     lab.clock.advance(100.0)
     for filters, expected in (

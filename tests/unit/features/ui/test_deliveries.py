@@ -222,9 +222,20 @@ def test_list_of_nodes_holding_a_secret_is_paginated_by_the_manager(page: Browse
     where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
     manager.on("GET /v1/secrets/db/where", (200, where))
     text = page.get("/secrets/db?node=n&nodes_after=a").text
-    assert manager.requests[0].path == f"/v1/secrets/db/where?nodes=25&node=n&nodes_after=a&{LIMIT}"
+    query = f"nodes=25&node=n&nodes_after=a&dropped=50&{LIMIT}"
+    assert manager.requests[0].path == f"/v1/secrets/db/where?{query}"
     assert "A page of 90 nodes" in text
     assert 'href="?node=n&amp;nodes_after=n2"' in text
+
+
+def test_deleted_files_of_a_secret_are_paginated_by_the_manager(page: Browser, manager: Canned):
+    where = {"receipts": HISTORY, "left_out": 0, "dropped_found": 120}
+    manager.on("GET /v1/secrets/db/where", (200, where))
+    text = page.get("/secrets/db?node=n&nodes_after=a&from=50").text
+    assert "&dropped=50&dropped_skip=50&" in manager.requests[0].path
+    assert "51 to 100 of 120" in text
+    assert 'href="?node=n&amp;nodes_after=a&amp;from=100"' in text
+    assert "101 to 120 of 120" in page.get("/secrets/db?from=100").text
 
 
 def test_node_page_explains_why_a_section_is_hidden_from_the_users_role(

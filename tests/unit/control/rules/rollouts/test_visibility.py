@@ -74,7 +74,7 @@ async def read_other_reports(lab, principal):
     return str(
         [
             [list(find(lab.view, principal)) for find in finders],
-            Exposure(lab.requests).where(principal, "db"),
+            await Exposure(lab.requests).where(principal, "db"),
             lab.secrets.inspect(principal, "db"),
             await read_events(Events(lab.requests), None, principal),
         ]

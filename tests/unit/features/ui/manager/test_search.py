@@ -31,14 +31,13 @@ async def test_search_filters_by_name_substring_and_labels(lab_with_secrets: Con
     assert find_names(lab_with_secrets, contains="stripe", labels=["team=red"]) == (["b-Stripe"], 1)
     assert find_names(lab_with_secrets, labels=["team"])[1] == 3
     assert find_names(lab_with_secrets, only_attention=True) == (["d-token"], 1)
-    matrix = Deliveries(lab_with_secrets.requests).matrix(
+    matrix = await Deliveries(lab_with_secrets.requests).matrix(
         ADMIN, limit=20, label=["team=red"], contains="STRIPE"
     )
     assert [row["name"] for row in matrix["secrets"]] == ["b-Stripe"]
-    assert (
-        Deliveries(lab_with_secrets.requests).matrix(ADMIN, limit=20, delivered=True)["secrets"]
-        == []
-    )
+    assert (await Deliveries(lab_with_secrets.requests).matrix(ADMIN, limit=20, delivered=True))[
+        "secrets"
+    ] == []
 
 
 @pytest.mark.parametrize(
