@@ -64,8 +64,11 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         prefix: str = "",
         limit: int | None = None,
         after: str = "",
+        primary_only: bool = False,
     ) -> api.SecretList:
-        page = secrets.list_json(principal, Paging(limit, after), labels=label, prefix=prefix)
+        page = secrets.list_json(
+            principal, Paging(limit, after), labels=label, prefix=prefix, primary_only=primary_only
+        )
         # Each entry is the cached JSON of a `Secret`, which the encoder copies.
         return {"secrets": cast("list[api.Secret]", page.entries), **page.continuation()}
 

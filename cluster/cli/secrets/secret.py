@@ -91,9 +91,11 @@ def _add_all(verbs: Verbs) -> None:
 
 
 def _list(args: Namespace) -> None:
+    labels = bulk.label_filters(args.filter)
+    request = api.list_secrets(label=labels, primary_only=args.format != "json")
     secrets = [
         secret
-        for page in connect(args).pages(api.list_secrets(label=bulk.label_filters(args.filter)))
+        for page in connect(args).pages(request)
         for secret in page["secrets"]
         if bulk.matches(args.filter, secret.get("name"), secret.get("labels"))
     ]

@@ -50,7 +50,7 @@ def test_ls_joins_all_pages_into_one_list(
 def test_ls_sends_its_filter_and_a_request_id_with_every_page(run, manager, context, noun, key):
     manager.on(f"GET /v1/{key}", build_paginator(key, 1_500))
     assert run(noun, "ls", "--filter", "label=team=red", "-q").out == ""
-    assert [request.path for request in manager.requests] == [
+    assert [request.path.replace("&primary_only=true", "") for request in manager.requests] == [
         f"/v1/{key}?label=team%3Dred&limit=1000",
         f"/v1/{key}?label=team%3Dred&limit=1000&after=n00999",
     ]
@@ -91,3 +91,10 @@ def test_ls_fails_if_the_page_cursor_is_invalid_or_does_not_advance(
     assert done.out == ""
     assert len(manager.requests) == 2
     assert done.err.startswith("strongroom: error: the ")
+
+
+def test_secret_ls_fetches_old_versions_only_for_json(run: Run, manager: Canned, context: Context):
+    manager.on("GET /v1/secrets", build_paginator("secrets", 1))
+    for flags in ((), ("-q",), ("--format", "json")):
+        run("secret", "ls", *flags)
+    assert ["primary_only=true" in sent.path for sent in manager.requests] == [True, True, False]

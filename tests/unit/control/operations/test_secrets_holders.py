@@ -28,6 +28,20 @@ async def create_red_secret_and_service(lab: ControlLab) -> None:
     await lab.create_service("web", "db", labels=RED)
 
 
+async def test_list_of_primary_versions_differs_from_the_full_list_only_in_versions(
+    lab: ControlLab,
+):
+    await lab.create_secret("db")
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
+    for primary_only in (True, False, True):  # both are cached
+        (expected,) = lab.secrets.list(AUDITOR).entries
+        assert [version["number"] for version in expected["versions"]] == [1, 2]
+        if primary_only:
+            del expected["versions"][0]
+        (text,) = lab.secrets.list_json(AUDITOR, WHOLE, primary_only=primary_only).entries
+        assert json.loads(bytes(text)) == expected
+
+
 async def test_cached_secret_list_reflects_every_change_and_the_rights_of_each_reader(
     lab: ControlLab,
 ):
