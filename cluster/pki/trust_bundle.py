@@ -17,6 +17,7 @@ this module block. Source: ADR 0007.
 
 import hashlib
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Self, TypeVar
 
@@ -179,12 +180,25 @@ class ProvenCluster:
     ) -> R:
         """Send an enrolment request to a manager, and return the response or raise its error.
 
-        If the manager has no quorum, the next manager is tried. That is safe, because managers
-        recognize a repeated request by its public key.
+        If the manager has no quorum, the next manager is tried. After a lost response, each
+        manager is asked once more. Both are safe, because managers recognize a repeated request by
+        its public key.
 
-        Pass the same `failover` to several calls to skip managers that have already failed.
+        Pass the same `failover` to several calls to skip managers that have already failed. Then no
+        manager is asked twice.
         """
-        failover, failures = failover or Failover(self.addresses), list[errors.Unavailable]()
+        try:
+            return self._send_to_each(failover or Failover(self.addresses), request, headers)
+        except errors.OutcomeUnknown:
+            if failover is None:
+                with suppress(errors.Unavailable):
+                    return self._send_to_each(Failover(self.addresses), request, headers)
+            raise
+
+    def _send_to_each(
+        self, failover: Failover, request: ApiRequest[R], headers: Mapping[str, str] | None
+    ) -> R:
+        failures = list[errors.Unavailable]()
         while True:
             try:
                 return self._send_once(failover, request, headers)

@@ -62,15 +62,17 @@ def add_admission_verbs(verbs: Verbs) -> None:
 
 
 def _create_trust_token(args: Namespace) -> int:
-    from strongroom.cluster.client.credentials import deliver_token
+    from strongroom.cluster.client.one_time_tokens import deliver_token
 
     connection = connect(args)
     draft = tokens.TrustTokenDraft(ttl_s=args.ttl, networks=args.network)
+    request = tokens.create_trust_token(args.name, body=draft)
     return deliver_token(
         args,
-        lambda: connection.send(tokens.create_trust_token(args.name, body=draft)),
-        lambda token: token.get("expires_at"),
-        "strongroom token rm ID",
+        create=lambda: connection.send(request),
+        replace=lambda _lost: connection.send(request),  # a node has only one trust token
+        advise=lambda _lost: "run this command again, which revokes that token",
+        expiry=lambda token: token.get("expires_at"),
     )
 
 

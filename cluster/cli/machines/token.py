@@ -8,8 +8,8 @@ from argparse import Namespace
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.credentials import deliver_token
 from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.one_time_tokens import deliver_token
 from strongroom.cluster.client.output import print_result, warn
 from strongroom.cluster.protocol.api import tokens as api
 
@@ -103,12 +103,19 @@ def _create(args: Namespace) -> int:
             warn(describe_tagged(service))
         return response
 
-    return deliver_token(
-        args,
-        create,
-        lambda token: token.get("expires_at"),
-        "strongroom token rm ID",
-    )
+    revoked: list[str] = []
+
+    def replace(lost: api.NewToken) -> api.NewToken:
+        connection.send(api.remove_token(lost["id"]))
+        revoked.append(lost["id"])
+        return connection.send(api.create_token(body=draft))
+
+    def advise(lost: api.NewToken) -> str:
+        if lost["id"] in revoked:
+            return "it is revoked now; run this command again"
+        return f"run `strongroom token rm {lost['id']}`, then run this command again"
+
+    return deliver_token(args, create, replace, advise, lambda token: token.get("expires_at"))
 
 
 def _list(args: Namespace) -> None:

@@ -138,21 +138,22 @@ def add_context_name(parser: arguments.Parser) -> None:
 
 
 def _add(args: Namespace) -> int:
-    from strongroom.cluster.client.credentials import deliver_token
+    from strongroom.cluster.client.one_time_tokens import deliver_token
 
     if args.again and args.label:
         raise errors.InvalidRequest("--again keeps the operator's scope; leave out --label")
     connection = connect(args)
     if args.again:
-        request, undo = api.add_operator_again(args.name), ""
+        request = api.add_operator_again(args.name)
     else:
         draft = api.OperatorDraft(name=args.name, role=args.role, labels=dict(args.label))
-        request, undo = api.add_operator(body=draft), f"strongroom operator rm {args.name}"
+        request = api.add_operator(body=draft)
     code = deliver_token(
         args,
-        lambda: connection.send(request),
-        lambda operator: operator.get("token_expires_at"),
-        undo,
+        create=lambda: connection.send(request),
+        replace=lambda _lost: connection.send(api.add_operator_again(args.name)),
+        advise=lambda _lost: f"replace it with `strongroom operator add {args.name} --again`",
+        expiry=lambda operator: operator.get("token_expires_at"),
     )
     if is_for_people(args):
         file = "" if args.output in {None, "-"} else " --token-file FILE"

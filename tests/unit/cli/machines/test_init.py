@@ -391,7 +391,7 @@ def test_enrol_reuses_its_private_key_after_a_lost_response(
     def enrol_bob(request: ReceivedRequest) -> tuple[int, Any]:
         return 200, build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "bob")
 
-    join_listener.on("POST /v1/enrol", (0, None), enrol_bob)
+    join_listener.on("POST /v1/enrol", (0, None), (0, None), enrol_bob)
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     assert run(*words, stdin=token.encode()).code == 5
     assert files.names() == []

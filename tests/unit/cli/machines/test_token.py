@@ -65,7 +65,7 @@ def test_refused_request_leaves_no_empty_token_file(
     assert not (tmp_path / "token").exists()
 
 
-def test_lost_response_to_token_creation_prints_a_command_to_remove_the_token(
+def test_lost_token_that_cannot_be_replaced_gives_the_exact_command_that_revokes_it(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/tokens", (0, None), (201, {**MADE, "token": None}))
@@ -73,7 +73,8 @@ def test_lost_response_to_token_creation_prints_a_command_to_remove_the_token(
     done = run(*words)
     assert done.code == 5
     assert done.out == ""
-    assert f"run `strongroom {words[0]} rm " in done.err
+    steps = {"token": f"token rm {MADE['id']}", "operator": "operator add bob --again"}
+    assert f"`strongroom {steps[words[0]]}`" in done.err
 
 
 def test_token_create_and_operator_add_turn_flags_into_request_fields(
