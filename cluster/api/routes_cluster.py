@@ -84,6 +84,7 @@ def routes(
     router.read(operator_api.list_operators)(operators.list)
     router.write(operator_api.remove_operator)(operators.remove)
     router.read(operator_api.renew_own_certificate)(operators.renew)
+    router.read(operator_api.confirm_renewal)(operators.confirm)
     return router
 
 

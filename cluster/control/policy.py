@@ -259,6 +259,8 @@ class Action(StrEnum):
     OPERATOR_REMOVE = "operator.remove", ADMIN, ROOT
     OPERATOR_ENROL = "operator.enrol", ANONYMOUS
     OPERATOR_RENEW = "operator.renew", SAME_OPERATOR, ROOT
+    OPERATOR_CONFIRM = "operator.confirm", SAME_OPERATOR
+    """To report that a renewed certificate was saved, so that a CA rotation can go on."""
     OPERATOR_LOGIN = "operator.login", ANONYMOUS
     """To get an operator certificate by presenting an ID token or an LDAP password."""
     OPERATOR_CHECK = "operator.check", MANAGER

@@ -44,6 +44,7 @@ LISTS = frozenset(
 OWN = frozenset(
     {
         Action.OPERATOR_RENEW,
+        Action.OPERATOR_CONFIRM,
         Action.TEAM_INSPECT,
         Action.SIGNING_KEY_ADD,
         Action.SIGNING_KEY_REMOVE,

@@ -26,6 +26,18 @@ class SigningRequest(Body):
     csr: bytes
 
 
+class Confirmation(Body):
+    """The `step_to_confirm` of a renewal whose certificate the client has saved."""
+
+    step: str
+
+
+class ConfirmedRenewal(TypedDict):
+    """Whether the confirmation was for the current step of a CA rotation."""
+
+    counted: bool
+
+
 class Operator(Written):
     """An operator's name, role and enrolment status.
 
@@ -92,5 +104,14 @@ def remove_operator(name: str) -> RemovedOperator:
 
 
 @operation("POST", "/v1/renew")
-def renew_own_certificate(*, body: SigningRequest) -> OperatorEnrolment:
-    """Renew the calling operator's own certificate."""
+def renew_own_certificate(*, body: SigningRequest, confirms: bool = False) -> OperatorEnrolment:
+    """Renew the calling operator's own certificate.
+
+    A CA rotation counts the operator as renewed at once, so a lost response can lock them out. With
+    `confirms`, it waits for the client's confirmation.
+    """
+
+
+@operation("POST", "/v1/renew/confirm")
+def confirm_renewal(*, body: Confirmation) -> ConfirmedRenewal:
+    """Confirm, with the new certificate, that it has been saved."""

@@ -242,6 +242,7 @@ TABLE = (
         {"remove": ["reds"]},
     ),
     Row("POST", "/v1/renew", f"backup {ALL}", "", {"csr": CSR}),
+    Row("POST", "/v1/renew/confirm", f"backup {ALL}", "", {"step": "none"}),
     Row("POST", "/v1/nodes/{name}/admit", "admin", "/v1/nodes/no-such-node/admit"),
     Row("POST", "/v1/nodes/{name}/trust", "admin", "/v1/nodes/no-such-node/trust", {}),
     Row("GET", "/v1/lost-versions", READERS),

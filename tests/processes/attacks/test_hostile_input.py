@@ -282,6 +282,7 @@ JSON_ROUTES = (
     ("api", "POST", "/v1/tokens"),
     ("api", "POST", "/v1/operators"),
     ("api", "POST", "/v1/renew"),
+    ("api", "POST", "/v1/renew/confirm"),
     ("api", "POST", "/v1/issue"),
     ("join", "POST", "/v1/join"),
     ("join", "POST", "/v1/return"),

@@ -143,7 +143,7 @@ async def test_backup_role_can_only_create_backups_and_renew_its_certificate(
         except PermissionDenied:
             continue
         allowed.add(action)
-    assert allowed == {Action.BACKUP_CREATE, Action.OPERATOR_RENEW}
+    assert allowed == {Action.BACKUP_CREATE, Action.OPERATOR_RENEW, Action.OPERATOR_CONFIRM}
     verify_backup(await lab.write(await lab.backups.create(principal)), lab.founded.unlock_key)
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.NODE):
         with pytest.raises(PermissionDenied):

@@ -300,10 +300,10 @@ def test_command_renews_certificate_when_due_or_when_the_manager_asks(
     assert after.key_pem != before.key_pem
     assert after.renew_at > authority.clock.now_s()
     run("secret", "ls")
-    assert [received.path for received in manager.requests].count("/v1/renew") == 1
+    assert [received.path for received in manager.requests].count("/v1/renew?confirms=true") == 1
     manager.asks_to_renew = True
     assert run("secret", "ls").code == 0
-    assert [received.path for received in manager.requests].count("/v1/renew") == 2
+    assert [received.path for received in manager.requests].count("/v1/renew?confirms=true") == 2
     assert files.load("lab").chain_pem != after.chain_pem
 
 
@@ -356,8 +356,8 @@ def test_failed_certificate_renewal_warns_and_is_not_retried(
     assert done.code == 0
     assert "was not renewed" in done.err
     assert [received.path for received in manager.requests] == [
-        "/v1/renew",
-        "/v1/secrets?limit=1000",
+        "/v1/renew?confirms=true",
+        "/v1/secrets?primary_only=true&limit=1000",
     ]
     assert files.load("lab").chain_pem == before.chain_pem
 

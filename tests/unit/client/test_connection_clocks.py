@@ -88,7 +88,7 @@ def test_client_with_a_slow_clock_renews_its_certificate_only_once(files, home, 
     for _ in range(2):
         Connection(files, files.load("lab"), build_clock_ahead(-2), Entropy()).send(list_secrets())
     assert files.load("lab").chain_pem != before.chain_pem
-    assert [request.path for request in manager.requests].count("/v1/renew") == 1
+    assert [request.path for request in manager.requests].count("/v1/renew?confirms=true") == 1
     files.remove("lab")
     assert not any(b"KEY" in path.read_bytes() for path in home.rglob("*") if path.is_file())
 

@@ -86,6 +86,7 @@ WITH_CONTROL = """
 """
 ON_THEIR_OWN = """
     operator.renew team.inspect signing-key.add signing-key.remove image.sign image.withdraw
+    operator.confirm
 """
 
 
@@ -156,7 +157,7 @@ def test_auditor_may_only_read_and_renew_their_own_certificate() -> None:
         "unlock-key.list",
         "unlock-key.verify",
     }
-    assert list_allowed_actions(Role.AUDITOR) == reads | {"operator.renew"}
+    assert list_allowed_actions(Role.AUDITOR) == reads | {"operator.renew", "operator.confirm"}
 
 
 def test_only_nodes_may_receive_secret_values() -> None:
@@ -166,7 +167,7 @@ def test_only_nodes_may_receive_secret_values() -> None:
 def test_deployer_has_no_access_to_nodes_operators_or_audit() -> None:
     allowed = list_allowed_actions(Role.DEPLOYER)
     areas = {action.partition(".")[0] for action in allowed}
-    others = {"team.list", "team.inspect", "project.list", "operator.renew"}
+    others = {"team.list", "team.inspect", "project.list", "operator.renew", "operator.confirm"}
     assert others <= allowed
     assert areas - {"team", "project", "operator"} == {
         "secret", "config", "service", "rollout", "event", "status", "image", "signing-key",
@@ -270,13 +271,17 @@ def test_admin_local_root_manager_and_backup_roles_have_exactly_their_specified_
     assert list_allowed_actions(Role.ADMIN) == set(Action) - set(NOT_FOR_ADMINS.split())
     assert list_allowed_actions(Role.LOCAL_ROOT) == set(FOR_ROOT.split())
     assert list_allowed_actions(Role.MANAGER) == set(FOR_MANAGERS.split())
-    assert list_allowed_actions(Role.BACKUP) == {"backup.create", "operator.renew"}
+    assert list_allowed_actions(Role.BACKUP) == {
+        "backup.create",
+        "operator.renew",
+        "operator.confirm",
+    }
 
 
 @pytest.mark.parametrize(
     ("role", "only_own"),
     [
-        (Role.ADMIN, "operator.renew signing-key.add image.sign"),
+        (Role.ADMIN, "operator.renew operator.confirm signing-key.add image.sign"),
         (Role.MANAGER, "manager.activate manager.renew"),
         (Role.DEPLOYER, ON_THEIR_OWN),
         (Role.MEMBER, ON_THEIR_OWN),
