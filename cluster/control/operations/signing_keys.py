@@ -66,7 +66,13 @@ class SigningKeys:
                 created_at=self._requests.clock.now_s(),
             )
             step = Create(record) if before is None else Replace(before, record)
-            steps = [step, *_unused_keys(view, name, except_id=key_id)]
+            # The operator is rewritten, so that their simultaneous removal sees this key.
+            owner = view.operators[name]
+            steps = [
+                step,
+                Replace(owner, owner.record),
+                *_unused_keys(view, name, except_id=key_id),
+            ]
             return Decision(steps, _key_response(record), status=201, detail=key.fingerprint)
 
         resource = Resource(Kind.SIGNING_KEY.value, key_id, owner=name)

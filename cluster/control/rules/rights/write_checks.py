@@ -13,8 +13,14 @@ from strongroom.cluster.control.rules.rights.closed_projects import check_projec
 from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
 from strongroom.cluster.protocol.errors import PermissionDenied, QuotaReached
 from strongroom.cluster.store.indexes import Use, label_of, use_of
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Record
-from strongroom.cluster.store.records.members import Level, ProjectRecord
+from strongroom.cluster.store.records.members import (
+    Level,
+    OperatorRecord,
+    ProjectRecord,
+    TeamRecord,
+)
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
@@ -31,12 +37,38 @@ def check_write(
     """Check an operator's write `steps` against label ownership, closed projects and quotas.
 
     Returns the steps to commit, and extra preconditions for the transaction. The returned steps
-    include bookkeeping for quotas and removed labels. Raises PermissionDenied and QuotaReached.
+    include bookkeeping for quotas, removed labels and memberships. Raises PermissionDenied and
+    QuotaReached.
     """
     check_labels_of_others(view, principal, steps)
     conditions = check_projects_open(view, principal, steps)
     charged = charge(view, principal, steps)
-    return [*steps, *charged, *record_former_labels(view, principal, steps)], conditions
+    former = record_former_labels(view, principal, steps)
+    return [*steps, *charged, *former, *_order_memberships(view, steps)], conditions
+
+
+def _order_memberships(view: View, steps: Sequence[Step]) -> list[Step]:
+    """Return steps that make an operator's removal conflict with a concurrent new membership.
+
+    Otherwise the name would stay in the team, and a later operator of that name would inherit it.
+    A team can gain too many members at once to rewrite each of them. So both kinds of write rewrite
+    the cluster's record, unchanged.
+    """
+    written = [step for step in steps if isinstance(step, Create | Replace)]
+    if not any(map(_joins_or_leaves, written)):
+        return []
+    cluster = view.cluster[CLUSTER_ID]
+    is_written = any(isinstance(step.record, ClusterRecord) for step in written)
+    return [] if is_written else [Replace(cluster, cluster.record)]
+
+
+def _joins_or_leaves(step: Create | Replace) -> bool:
+    """Return whether `step` adds a member to a team, or removes an operator."""
+    before, after = step.stored.record if isinstance(step, Replace) else None, step.record
+    if isinstance(after, TeamRecord):
+        known = before.members if isinstance(before, TeamRecord) else {}
+        return not after.members.keys() <= known.keys()
+    return isinstance(after, OperatorRecord) and after.removed_at is not None
 
 
 def sees_project(principal: Principal, project: ProjectRecord) -> bool:
