@@ -49,8 +49,10 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
   value, except the sealed one for a node that mounts it.
 - A failed request gets an [error](#errors). In a stream of JSON lines, the last line can be
   `{"error": {"code", "message"}}`.
+- A request sees every change that was acknowledged before it began, at any manager. The exceptions
+  are for [diagnosis and repair](../design/recovery.md#a-manager-that-is-cut-off).
 - `Strongroom-Revision` in a response is the revision at which the response is true. In a request,
-  it makes the manager wait until it has reached that revision. Streams lack the header. The
+  it makes a manager with an older store refuse. Streams lack the header. The
   responses of most writes also have a field `revision`.
 - `Strongroom-Request-Id` makes a write safe to repeat: 26 random characters out of `a-z` and `2-7`,
   new for each write. For 10 minutes the same caller, id and request get the first response again,

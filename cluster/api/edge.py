@@ -3,9 +3,18 @@
 The operations know nothing of HTTP. `Edge` gives them a *principal*: the caller, identified by the
 client's certificate, together with the caller's rights. It also turns their results into responses.
 
-A client may use a different manager for each request, and must still see its own writes. So each
-response carries the store's revision, and the client sends that revision with its next request.
-`Edge` then waits until this manager has caught up with the revision.
+A manager's view can lag, but a request must see every change that was acknowledged before it began.
+So `Edge` waits at a barrier before it authenticates the caller. A barrier needs a majority:
+
+    request                                    without a majority     on a full or damaged store
+    an operator's, root's write, with a token  refused                goes on
+    a member's or deployer's write, a preview  refused                refused if the barrier fails
+    status, metrics, root's reads, the bundle  goes on, after at most `BRIEF_S`
+
+Deliveries to nodes have their own barrier, in `cluster.dispatcher`.
+
+A barrier cannot show that the whole store went back in time. So each response carries the store's
+revision, and the client sends that revision with its next request.
 
 `LocalEdge` serves the admin socket. Root on a manager's machine can use that socket even if no
 operator can log in. It needs no certificate, and has none of the network API's limits. Its requests
@@ -16,7 +25,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 from urllib.parse import quote
 
@@ -29,12 +38,12 @@ from strongroom.cluster.api.peer import caller_of
 from strongroom.cluster.api.request_log import MANAGERS, RENEW, REQUEST_ID, REQUEST_ID_HEADER
 from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
-from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.identity.authorities import must_renew
 from strongroom.cluster.control.rules.recovery.nodes_ahead import is_revert_reported
 from strongroom.cluster.host.system import Entropy
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NoQuorum
+from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import Revision, is_id
 from strongroom.cluster.store.records.cluster import ManagerState
@@ -89,6 +98,8 @@ This is half of the limit on concurrent requests, so that other requests can sti
 """
 RESERVED_WAITING: Final = 64
 """How many of the slots for concurrent long polls are reserved for admins."""
+BRIEF_S: Final = 2.0
+"""How long a request that must also work without a majority waits at the barrier."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,43 +110,85 @@ class Edge:
     entropy: Entropy
     _waiting: FairSlots = field(default_factory=lambda: FairSlots(WAITING, RESERVED_WAITING))
 
-    async def principal(self, request: Request) -> Principal:
-        """Authenticate a request, and return the caller with their current rights.
+    async def barrier(self) -> bool:
+        """Wait until the view has every change that any manager has acknowledged so far.
 
-        If the request carries a revision, first wait until this manager has caught up with it.
+        Raises Unavailable if this manager cannot reach a majority. Returns False if the barrier
+        failed because the store is full or damaged: operators must still be able to repair it.
+        """
+        self.store.majority.check()
+        if self.store.view.faults:
+            return await self.brief_barrier()
+        try:
+            await self._wait_for_others()
+        except (errors.StorageFull, errors.IntegrityError):
+            return False
+        return True
+
+    async def brief_barrier(self) -> bool:
+        """Wait like `barrier`, but for at most `BRIEF_S`, and return False after any failure."""
+        with suppress(errors.ClusterError, TimeoutError):
+            async with asyncio.timeout(BRIEF_S):
+                await self._wait_for_others()
+            return True
+        return False
+
+    async def _wait_for_others(self) -> None:
+        # A manager acknowledges a write only once its view has it, so the only one cannot lag. It
+        # cannot miss a second manager either, because it has admitted that manager itself.
+        managers = self.store.view.managers
+        states = [stored.record.state for stored in managers.intact()]
+        if managers.has_damage or len(states) - states.count(ManagerState.REMOVED) != 1:
+            await self.store.barrier()
+
+    async def principal(self, request: Request) -> Principal:
+        """Wait at the barrier, authenticate a request, and return the caller with their rights.
+
         Raises NoQuorum if the caller is an operator and this manager cannot reach a majority.
         """
-        if self.store.majority.is_lost:
-            self._refuse_operator(request)
+        kind = _get_kind(request)
+        if kind is Kind.OPERATOR:
+            await self._barrier_for(request)
+            return await self._authenticate(request)
+        if kind is Kind.NODE:
+            with suppress(errors.Unauthenticated):  # it may have just joined at another manager
+                return await self._authenticate(request)
         return await self.last_known_principal(request)
-
-    def _refuse_operator(self, request: Request) -> None:
-        """Raise NoQuorum if `request` comes from an operator.
-
-        Call this while this manager is cut off from the majority. Its list of operators may then be
-        out of date, so it cannot authenticate them reliably.
-        """
-        caller = caller_of(request.scope)
-        if caller is None or caller.identity.kind is not Kind.OPERATOR:
-            return
-        with suppress(ClusterError):
-            principal_of(caller, self.store.view)  # only known operators get the other addresses
-            request.scope[MANAGERS] = _list_managers(self.store.view)
-        raise NoQuorum
 
     async def last_known_principal(self, request: Request) -> Principal:
         """Authenticate `request` from this manager's records, even if it has lost the majority.
 
-        Use this method for requests that only read this manager's own state.
+        Use this method for requests that are needed to diagnose or repair a cluster.
         """
+        is_current = await self.brief_barrier()
+        try:
+            return await self._authenticate(request)
+        except errors.ClusterError:
+            may_lag = self.store.majority.is_lost or not (is_current or self.store.view.faults)
+            if may_lag and _get_kind(request) is Kind.OPERATOR:
+                self._name_other_managers(request)
+                raise errors.NoQuorum from None
+            raise
+
+    async def _barrier_for(self, request: Request) -> bool:
+        """Wait like `barrier`. After a failure, tell the operator which managers to try instead."""
+        try:
+            return await self.barrier()
+        except errors.Unavailable:
+            self._name_other_managers(request)
+            raise
+
+    def _name_other_managers(self, request: Request) -> None:
+        """Add the managers' addresses to the response, if the caller is a known operator."""
+        if _get_kind(request) is Kind.OPERATOR:
+            with suppress(errors.ClusterError):
+                principal_of(caller_of(request.scope), self.store.view)
+                request.scope[MANAGERS] = _list_managers(self.store.view)
+
+    async def _authenticate(self, request: Request) -> Principal:
         await self.catch_up(request)
         address = request.client.host if request.client else "unknown"
-        try:
-            principal = principal_of(caller_of(request.scope), self.store.view, address)
-        except ClusterError:
-            if self.store.majority.is_lost:
-                self._refuse_operator(request)
-            raise
+        principal = principal_of(caller_of(request.scope), self.store.view, address)
         # A refusal has the revision that it was decided at, so that the client does not read an
         # older state from another manager afterwards. Unauthenticated clients do not get it.
         if principal.identity is not None:
@@ -158,17 +211,39 @@ class Edge:
         """Return the newest revision that this manager has seen, as a header's value."""
         return str(self.store.revision(self.store.view.revision))
 
-    async def context(self, request: Request) -> RequestContext:
+    async def context(self, request: Request, *, is_preview: bool = False) -> RequestContext:
         """Authenticate a write request, and return the `RequestContext` that a write needs.
 
         The context holds the principal, the request's id and a digest of the request. The id and
         the digest let a manager recognise a retry. A request without an id gets a random one, and
         cannot be retried safely.
         """
-        principal = await self.principal(request)
+        is_current = await self._barrier_for(request)
+        principal = await self._authenticate(request)
+        if not is_current and (is_preview or principal.role in {Role.MEMBER, Role.DEPLOYER}):
+            # No transaction would notice an outdated view. A preview has none, and these roles'
+            # rights depend on the absence of records, such as a node reserved for a label.
+            await self.store.barrier()
+            principal = self.current(principal)
+        return await self._build_context(request, principal)
+
+    async def context_without_barrier(self, request: Request) -> RequestContext | None:
+        """Return the context of an admin's write without waiting, or None for any other caller.
+
+        Use it only for a write whose transaction compares all that it reads. If that write is
+        refused, repeat it with `context`, because the refusal may rest on an outdated view.
+        """
+        with suppress(errors.ClusterError):
+            self.store.majority.check()
+            principal = await self._authenticate(request)
+            if principal.role is Role.ADMIN:
+                return replace(await self._build_context(request, principal), skips_barrier=True)
+        return None
+
+    async def _build_context(self, request: Request, principal: Principal) -> RequestContext:
         sent_id = request.headers.get(REQUEST_ID_HEADER)
         if sent_id is not None and not is_id(sent_id):
-            raise InvalidRequest(
+            raise errors.InvalidRequest(
                 f"{REQUEST_ID_HEADER} takes 26 characters of base32; draw a fresh one"
             )
         body = await request.body()
@@ -231,6 +306,11 @@ class Edge:
         )
 
 
+def _get_kind(request: Request) -> Kind | None:
+    caller = caller_of(request.scope)
+    return None if caller is None else caller.identity.kind
+
+
 def _list_managers(view: View) -> bytes:
     """Return the active managers' API addresses, joined by commas for a response header."""
     records = sorted((stored.record for stored in view.managers.intact()), key=lambda m: m.name)
@@ -247,7 +327,7 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals or not key or key in labels:
-            raise InvalidRequest("labels have the form KEY=VALUE, each key once")
+            raise errors.InvalidRequest("labels have the form KEY=VALUE, each key once")
         labels[key] = value
     return labels
 
@@ -255,7 +335,7 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 class LocalEdge(Edge):
     """The `Edge` for the admin socket, which authenticates every request as `local-root`."""
 
-    async def last_known_principal(self, request: Request) -> Principal:
+    async def _authenticate(self, request: Request) -> Principal:
         """Return the `local-root` principal, after catching up with the request's revision."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation
@@ -276,7 +356,7 @@ def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
             return
         try:
             found = cluster()
-        except ClusterError as error:
+        except errors.ClusterError as error:
             await error_map.error_response(error)(scope, receive, send)
         else:
             await found(scope, receive, send)

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from fastapi import Request
 
+from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router, client_address
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.node_trust import NodeTrust
@@ -64,6 +65,7 @@ class Membership(Protocol):
 
 
 def routes(
+    edge: Edge,
     enrolment: Enrolment,
     operators: Operators,
     membership: Membership,
@@ -71,7 +73,7 @@ def routes(
     health: Health,
 ) -> Router:
     """Return the routes that need no client certificate, such as joins and health checks."""
-    router = Router()
+    router = Router(edge)
     router.anonymous(api.read_trust_bundle)(enrolment.read_bundle)
 
     @router.login(api.join_node)
@@ -82,7 +84,7 @@ def routes(
     router.login(api.renew_expired_node)(enrolment.return_node)
     router.login(api.enrol_operator)(operators.enrol)
 
-    @router.public(api.join_manager)
+    @router.login_with_request(api.join_manager)
     async def join_manager(
         request: Request, *, body: api.ManagerJoinRequest
     ) -> api.ManagerEnrolment:

@@ -33,7 +33,10 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
     """Return the API routes that manage secrets and their versions."""
     router = Router(edge)
 
-    @router.write(api.create_secret)
+    # A label can belong to a project that this manager has not seen yet.
+    @router.write(
+        api.create_secret, compares_all=lambda request: "label" not in request.query_params
+    )
     async def create_secret(
         context: RequestContext,
         *,

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 import msgspec
 
 from strongroom.cluster.control.callers import grants_of, teams_of
-from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize, refusal
+from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, refusal
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.rules.formats import check_steps_storable
 from strongroom.cluster.control.rules.rights.right_changes import describe_changes
@@ -30,6 +30,7 @@ from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import (
@@ -65,6 +66,8 @@ class RequestContext:
     """
     previewed: list[Step] | None = field(default=None, repr=False)
     """For a dry run, a list that collects the steps that would be committed. Otherwise None."""
+    skips_barrier: bool = False
+    """Whether the view may lack changes that were acknowledged before the request began."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,34 +197,12 @@ class Requests:
             )
         resources = resource if callable(resource) else _constant_resources(resource)
         attempt = _Attempt(self, context, action, resources, decide)
-        if context.principal.role in {Role.MEMBER, Role.DEPLOYER}:
-            # Their rights depend on what no record says yet, such as that no node is reserved for
-            # a label. A transaction cannot compare that, so the view must be current.
-            await self.store.barrier()
         try:
-            revision = await self._commit(attempt.write)
+            revision = await self.store.update(attempt.write)
         except errors.PermissionDenied:
             self.note_refusal(context.principal, action, resources(self.store.view)[0])
             raise
         return cast("Result[Response_co]", attempt.result(revision))
-
-    async def _commit(self, write: Callable[[View], Write | None]) -> int:
-        """Commit the transaction that `write` builds, and return the store's revision.
-
-        This manager's view may lag behind the store. So `write` may wrongly raise NotFound,
-        Conflict or InvalidRequest. After such an error, the view is brought up to date. If it was
-        behind, `write` gets another try.
-
-        Updating the view raises NoQuorum if no majority is reachable. The client then tries another
-        manager.
-        """
-        try:
-            return await self.store.update(write)
-        except (errors.NotFound, errors.Conflict, errors.InvalidRequest):
-            refused_at = self.store.view.revision
-            if await self.store.barrier() <= refused_at:
-                raise
-        return await self.store.update(write)
 
     async def admit(
         self,
@@ -253,8 +234,6 @@ class Requests:
             await self.store.update(write)
         except errors.PermissionDenied as error:
             self.note_refusal(principal, action, resource, reason_of(error) if explained else "")
-            if isinstance(error, errors.TokenRefused):
-                self.store.majority.check()  # the majority may have created the token since
             raise
         return responses[-1]
 
@@ -305,6 +284,9 @@ class _Attempt:
             authorize(principal, self._action, resource, now) for resource in self._resources(view)
         ]
         conditions = _require_operator_unchanged(principal, view)
+        if self._context.skips_barrier:
+            # This record is rewritten with each new exposed value, whose absence has no condition.
+            conditions.append(Require(view.cluster[CLUSTER_ID]))
 
         # Labels, quotas and the store's format are checked here, so that no operation skips them.
         decision = self._decide(view)

@@ -26,11 +26,12 @@ from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, value_id
 from strongroom.cluster.store.sealed_store import SealedStore
-from strongroom.cluster.store.steps import Create, Remove, Step, Write
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 RECORDS_PER_WRITE: Final = 60
@@ -134,7 +135,10 @@ class ExposedValues:
                 if len(steps) > RECORDS_PER_WRITE:
                     break
                 complete += 1
-            return Write(tuple(steps[:RECORDS_PER_WRITE])) if steps else None
+            # A create that has skipped the barrier compares the cluster's record instead of these.
+            cluster = view.cluster[CLUSTER_ID]
+            rewritten = Replace(cluster, cluster.record)
+            return Write((*steps[:RECORDS_PER_WRITE], rewritten)) if steps else None
 
         while left and self.store.view.can_store("exposed-value"):
             await self.store.update(decide)

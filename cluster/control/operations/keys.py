@@ -99,7 +99,6 @@ class Keys:
         """
         store, clock = self._requests.store, self._requests.clock
         self._requests.check(context.principal, Action.KEY_ROTATE, _KEYRING)
-        await store.barrier()  # a manager that lacks the new epoch would find nothing left
         end_s = clock.monotonic_s() + RESEAL_S
         async for _ in reseal(store):
             if clock.monotonic_s() >= end_s:

@@ -86,7 +86,6 @@ class Upgrade:
         entry = self._requests.check(context.principal, Action.UPGRADE_FINISH, _STORE)
         if store.keyring.format == NEWEST_FORMAT:
             return {"format": NEWEST_FORMAT, "changed": False}
-        await store.barrier()
         outdated = outdated_managers(store.view, await store.engine.holders())
         if outdated:
             raise Conflict(

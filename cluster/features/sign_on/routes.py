@@ -26,7 +26,7 @@ def create_routers(parts: ManagerParts) -> Routers:
     directory = DirectorySignOn(requests, issuer, sign_on)
     return Routers(
         api=[_settings_routes(edge, sign_on), _directory_routes(edge, directory)],
-        join=[_login_routes(sign_on, directory)],
+        join=[_login_routes(edge, sign_on, directory)],
         local=[_settings_routes(parts.local_edge, sign_on)],
     )
 
@@ -71,14 +71,14 @@ def _directory_routes(edge: Edge, directory: DirectorySignOn) -> Router:
     return router
 
 
-def _login_routes(sign_on: SignOn, directory: DirectorySignOn) -> Router:
-    router = Router()
+def _login_routes(edge: Edge, sign_on: SignOn, directory: DirectorySignOn) -> Router:
+    router = Router(edge)
     router.anonymous(api.read_login_offer)(sign_on.offer)
     router.login(api.log_in)(sign_on.logins.login)
     router.anonymous(api.start_device_login)(sign_on.logins.start_device)
     router.login(api.redeem_login_code)(sign_on.logins.redeem)
 
-    @router.public(directory_api.log_in_with_password)
+    @router.login_with_request(directory_api.log_in_with_password)
     async def log_in_with_password(
         request: Request, *, body: directory_api.PasswordLogin
     ) -> api.LoginEnrolment:

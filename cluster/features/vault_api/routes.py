@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api.secrets import Secret
-from strongroom.cluster.protocol.errors import ClusterError, NoQuorum, NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 
 _MOUNT: Final = {"type": "kv", "path": "secret/", "options": {"version": "2"}}
 _METADATA_ONLY: Final = (
@@ -34,7 +34,7 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         """Handle a request, and return its result or error in Vault's format."""
         try:
             principal = await edge.principal(request)
-        except NoQuorum as error:
+        except Unavailable as error:
             return json_response({"errors": [error.message]}, error.status)
         try:
             data = _read(secrets, principal, request.method, request.url.path)

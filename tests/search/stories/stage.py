@@ -182,9 +182,8 @@ class Stage(abc.ABC):
     def pass_on_revision(self, operator: str) -> None:
         """Make the next command of `operator` see all earlier writes, whoever made them.
 
-        The CLI saves the last store revision that an operator saw, and its reads are only sure to
-        be that recent. This method sets the saved revision to the newest that any operator has
-        seen.
+        Before 0.9.0, an operator's reads are only sure to be as recent as the revision that their
+        CLI has saved. This method sets that revision to the newest that any operator has seen.
         """
         seen = self.contexts.seen(operator)
         if self._revision not in {"", seen.revision}:

@@ -138,7 +138,7 @@ class Story:
         """Run the command `line`, and check that its exit code is in `codes` (by default, 0)."""
         if by != "admin" and self.model.turn is None:
             self.model.begin_turn(by, self.seen.files)
-        if DENIED not in codes:  # a denial must also hold at a manager that is behind
+        if self.is_older_product and DENIED not in codes:
             self.stage.pass_on_revision(by)
         done = self.stage.run(line, by=by, stdin=stdin)
         if done.code == USAGE and self.is_older_product:

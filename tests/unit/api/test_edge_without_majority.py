@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from strongroom.cluster.api.application import application
-from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.vault_api import routes as routes_vault
@@ -33,17 +32,6 @@ async def test_manager_without_majority_refuses_operator_reads(lab: ApiLab) -> N
     assert response.status == 503
     assert response.body == {"errors": [NoQuorum.default_message]}
     lab.store.majority.record(is_lost=False)
-    assert b"payroll" in (await lab.request("GET", "/v1/secrets")).content
-
-
-@pytest.mark.control("T-182", without="cluster/api/edge.py::Edge._refuse_operator")
-async def test_quorum_check_stops_an_isolated_manager_from_listing_secrets(
-    lab: ApiLab, monkeypatch
-) -> None:
-    await lab.request("POST", "/v1/secrets?name=payroll", b"value")
-    lab.store.majority.record(is_lost=True)
-    assert b"payroll" not in (await lab.request("GET", "/v1/secrets")).content
-    monkeypatch.setattr(Edge, "_refuse_operator", lambda *_: None)
     assert b"payroll" in (await lab.request("GET", "/v1/secrets")).content
 
 

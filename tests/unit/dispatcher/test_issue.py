@@ -16,6 +16,21 @@ async def test_node_that_requests_an_assigned_secret_gets_it_and_the_delivery_is
     assert lab.receipt(node_id, "db") is not None
 
 
+async def test_node_gets_a_secret_whose_assignment_this_manager_has_not_seen_yet(
+    lab: DispatchLab, engine: WatchedEngine
+) -> None:
+    node_id = await lab.join("n1")
+
+    async def catch_up() -> None:
+        engine.before_barrier = None
+        await lab.create_secret("db", b"db")
+        await lab.create_service("red", "db")
+        await lab.run_rounds(lab.duty())
+
+    engine.before_barrier = catch_up
+    assert await issue_secret(lab, node_id, "red", "db") == (1, b"db")
+
+
 @pytest.mark.threat("T-05")
 async def test_unassigned_and_missing_secrets_get_the_same_error(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
