@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
+from strongroom.cluster.control.operations import receipt_limits
 from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
 from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.delivery import receipt_limits
 from strongroom.cluster.control.rules.delivery.receipts import (
     EVICTED,
     REMOVED,

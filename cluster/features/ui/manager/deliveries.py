@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
+from strongroom.cluster.control.operations import receipt_limits
 from strongroom.cluster.control.operations.exposure import ROWS, rank_receipts
 from strongroom.cluster.control.pages import Paging, page_through
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.delivery import receipt_limits
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.labels import carries

@@ -7,9 +7,8 @@ import asyncio
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations import exposure
-from strongroom.cluster.control.rules.delivery import receipt_limits
-from strongroom.cluster.control.rules.delivery.receipt_limits import json_size
+from strongroom.cluster.control.operations import exposure, receipt_limits
+from strongroom.cluster.control.operations.receipt_limits import json_size
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import OwedRevocation
