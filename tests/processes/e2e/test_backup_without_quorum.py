@@ -17,7 +17,7 @@ def test_backup_made_without_quorum_includes_secrets_and_exported_audit_logs() -
         cluster.create_secret("exported", b"one")
 
         rotated = shell.run("key", "rotate", "--root", *local)
-        assert "run `strongroom backup create DIRECTORY`" in rotated.stderr
+        assert f"run `strongroom backup create DIRECTORY {' '.join(local)}`" in rotated.stderr
         assert "a backup is due, because these changed since the last one: root key" in shell.ok(
             "status", *local
         )

@@ -261,7 +261,7 @@ def test_team_and_quota_examples_in_the_manual_print_the_documented_output(site:
             assert output in admin.refused(1, *words)
         assert_documented_output(admin, command, quoted)
     rotate = ("--context", "alice", "secret", "rotate", "shared-key", "--generate", "password")
-    assert "`strongroom team ls` shows what your teams grant" in admin.refused(3, *rotate)
+    assert "`strongroom team ls --context alice` shows what your teams" in admin.refused(3, *rotate)
     admin.ok("project", "rm", "blue")
     admin.ok("team", "rm", "blue", "--keep-services")
 
