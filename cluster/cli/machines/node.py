@@ -8,9 +8,9 @@ from strongroom.cluster.cli.machines.node_admission import add_admission_verbs
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import add_filter, for_each, matches
 from strongroom.cluster.cli.shared.inspecting import inspect_each
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_rows
-from strongroom.cluster.client.output import print_result, warn
+from strongroom.cluster.client.output import is_for_people, print_result, warn
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
 from strongroom.cluster.protocol.printable import printable
@@ -121,27 +121,38 @@ def _update(args: Namespace) -> None:
     body = api.NodeChange(
         add_labels=dict(args.label_add), remove_labels=args.label_rm, availability=args.availability
     )
-    connection, request = connect(args), preview_node(args.name, body=body)
+    connection = connect(args)
     if args.dry_run:
-        restrictions.print_node_preview(args, connection.send(request))
+        restrictions.print_node_preview(args, connection.send(preview_node(args.name, body=body)))
         return
-    try:
-        preview = connection.preview(request)
-    except IntegrityError:  # a damaged task must not keep its node from being drained
-        preview = None
+    losses = _preview_losses(connection, args.name, body)
     if reserves:
         # First, so that no other service is placed on a node that the same command activates.
         restrictions.update_reservation(args, has_other_changes=True)
     response = connection.send(api.update_node(args.name, body=body))
-    for line in () if preview is None else restrictions.describe_impact(preview):
+    for line in losses:
         warn(line)
     if absent := response.get("absent_labels"):
         arguments.warn_of_absent(f"node {args.name}", absent, response["labels"])
     print_result(args, response, f"node {args.name} updated", name=response.get("name"))
 
 
+def _preview_losses(connection: Connection, name: str, body: api.NodeChange) -> list[str]:
+    """Return a warning for each service that would lose its files through a change of a node."""
+    from strongroom.cluster.cli.delivery.restrictions import describe_impact
+    from strongroom.cluster.protocol.api.previews import preview_node
+
+    try:
+        preview = connection.preview(preview_node(name, body=body))
+    except IntegrityError:  # a damaged task must not keep its node from being drained
+        return []
+    return [] if preview is None else list(describe_impact(preview))
+
+
 def _drain(args: Namespace) -> int:
-    return _set_availability(args, "drain", "is drained; its tasks move to other nodes")
+    # Scripts may match the line, so only a terminal gets the condition.
+    condition = ", if any can take them" if is_for_people(args) else ""
+    return _set_availability(args, "drain", f"is drained; its tasks move to other nodes{condition}")
 
 
 def _activate(args: Namespace) -> int:
@@ -152,10 +163,17 @@ def _set_availability(args: Namespace, availability: api.AvailabilityName, line:
     connection = connect(args)
 
     def change(name: str) -> None:
-        response = connection.send(
-            api.update_node(name, body=api.NodeChange(availability=availability))
-        )
+        body = api.NodeChange(availability=availability)
+        losses = _preview_losses(connection, name, body) if availability == "drain" else []
+        response = connection.send(api.update_node(name, body=body))
         print_result(args, response, f"node {name} {line}", name=response.get("name"))
+        for loss in losses:
+            warn(loss)
+        if losses:
+            warn(
+                "a task that no other node can take has no files until you run "
+                f"`strongroom node activate {name}`"
+            )
 
     return for_each(args.names, change)
 

@@ -1,6 +1,7 @@
 """`strongroom service`: defines which services get which secrets and configs, on which nodes."""
 
 from argparse import Namespace
+from contextlib import suppress
 
 from strongroom.cluster.cli.delivery.rollout import change_of, follow
 from strongroom.cluster.cli.delivery.signing_policy import policy_for_new
@@ -22,6 +23,7 @@ from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
+from strongroom.cluster.protocol.errors import IntegrityError, NotFound, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 
 
@@ -207,13 +209,20 @@ def _inspect(args: Namespace) -> int:
 
 
 def _remove(args: Namespace) -> int:
+    from strongroom.cluster.cli.services.service_settings import describe_removal
+    from strongroom.cluster.cli.shared import changes
     from strongroom.cluster.client.retained_files import warn_of_retained_files
 
     connection = connect(args)
 
     def remove(name: str) -> None:
+        losses = []
+        with suppress(IntegrityError, NotFound, PermissionDenied):  # the removal decides for itself
+            if changes.is_wanted(args):
+                losses = describe_removal(connection.send(api.inspect_service(name)))
         response = connection.send(api.remove_service(name, keep_name=not args.give_up_name))
         output.print_result(args, response, f"service {name} removed", name=response.get("name"))
+        changes.print_changes(args, losses)
         warn_of_retained_files(connection, name)
 
     return for_each(args.names, remove)

@@ -7,10 +7,11 @@ without asking a manager, so `--dry-run` works with every release.
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from strongroom.cluster.cli.shared.changes import Entries, Value
+from strongroom.cluster.cli.shared.changes import Entries, Value, compare, describe
 from strongroom.cluster.client.readable import duration
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.api.declaration import Body
+from strongroom.cluster.protocol.api.services import Service
 
 _PARTS: Final[Mapping[str, type[Body]]] = {
     "on_change": service_specs.OnChangeDraft,
@@ -36,6 +37,17 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
         "constraint": {"".join(text.split()): "" for text in fields["constraints"]},
         "setting": dict(_list_others(fields)),
     }
+
+
+def describe_removal(service: Service) -> list[str]:
+    """Return lines that say what a removal destroys, so that the service can be created again."""
+    settings = list_settings(service["spec"])
+    defaults = dict(_list_others({"replicas": 1})).items()
+    own = dict(entry for entry in settings["setting"].items() if entry not in defaults)
+    lines = describe(compare({**settings, "setting": own}, {kind: {} for kind in settings}))
+    if service["tasks_running"]:
+        lines.append("its files are erased, also for programs that still run")
+    return lines
 
 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:

@@ -16,7 +16,7 @@ class PrintedCommands:
     """Formats the commands that one report suggests."""
 
     def __init__(self, *, for_people: bool = False) -> None:
-        """`for_people` wraps comments to the terminal's width."""
+        """`for_people` wraps comments to the terminal's width, and keeps new keys out of files."""
         self._for_people = for_people
         self._files: set[str] = set()
 
@@ -39,10 +39,11 @@ class PrintedCommands:
         """Return a shell command line that runs `strongroom` with the arguments in `words`.
 
         If `words` ends with `--output FILE`, FILE is changed where needed to avoid a name that is
-        taken.
+        taken. For a key, a terminal gets `-` instead, because this may be a manager's disk.
         """
         if list(words[-2:-1]) == ["--output"]:
-            words = [*words[:-1], self.reserve_file(words[-1])]
+            shows_key = self._for_people and words[-1].endswith(".key")
+            words = [*words[:-1], "-" if shows_key else self.reserve_file(words[-1])]
         return shlex.join(("strongroom", *words))
 
     def reserve_file(self, wanted: str) -> str:

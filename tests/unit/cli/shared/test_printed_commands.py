@@ -4,6 +4,7 @@ import shlex
 from argparse import Namespace
 
 from strongroom.cluster.cli.backups.backup_rights import print_rights
+from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 from tests.harness.fakes.screen import capture_screen
 
 DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
@@ -31,3 +32,10 @@ def test_comment_on_a_suggested_command_is_not_wrapped_if_the_format_flag_is_giv
         f"  # r1: {DESCRIPTION}",
         "  strongroom token rm t1",
     ]
+
+
+def test_new_key_is_shown_on_a_terminal_but_written_to_a_file_for_scripts() -> None:
+    key, token = (["x", "--output", file] for file in ("first.key", "ada.token"))
+    assert PrintedCommands(for_people=True).format(key) == "strongroom x --output -"
+    assert PrintedCommands(for_people=True).format(token) == "strongroom x --output ada.token"
+    assert PrintedCommands().format(key) == "strongroom x --output first.key"
