@@ -11,7 +11,7 @@ from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import secrets
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
 from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
-from strongroom.cluster.protocol.api.rotations import RotationStarted
+from strongroom.cluster.protocol.api.rotations import RotationStarted, ScheduleChanged
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 from strongroom.cluster.protocol.lockouts import describe_lockout
 
@@ -58,6 +58,7 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
     """
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
+    keeping = _advise_keeping(response)
     if response.get("read_once") == read_once.PASSWORD:
         yield (
             f"a database or account reads {name} only once, when it is created: unless you set "
@@ -67,13 +68,35 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
         yield (
             f"stored data may depend on the old value of {name}, which its hook revokes, and be "
             "unreadable after the next restart: follow the application's own procedure; see "
-            "docs/how-to/adopt.md#change-a-credential"
+            f"docs/how-to/adopt.md#change-a-credential{keeping}"
         )
     elif response.get("read_once") == read_once.KEY:
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
-            f"restart: unless you are following the application's own procedure, {undo}"
+            f"restart: unless you are following the application's own procedure, {undo}{keeping}"
         )
+
+
+def of_scheduled_read_once(response: ScheduleChanged) -> Iterator[str]:
+    """Yield a warning if a schedule will replace a secret that an application reads only once."""
+    name = response["name"]
+    stop = f"to stop that, run `strongroom secret update {name} --no-rotate-every --no-hook`"
+    if response.get("read_once") == read_once.PASSWORD:
+        yield (
+            f"a database or account reads {name} only once, so logins may fail after its schedule "
+            f"has replaced the value; {stop}"
+        )
+    elif response.get("read_once") == read_once.KEY:
+        yield (
+            f"stored data may depend on the value of {name}, and be unreadable after its schedule "
+            f"has replaced it; {stop}{_advise_keeping(response)}"
+        )
+
+
+def _advise_keeping(response: secrets.SecretRotated | RotationStarted | ScheduleChanged) -> str:
+    # Older managers do not send `keep`. The command could then lower it, and destroy values.
+    keep = response.get("keep", read_once.KEEP_FOR_KEYS)
+    return read_once.advise_keeping(response["name"], keep)
 
 
 def of_lockouts(response: LockoutWarnings) -> Iterator[str]:

@@ -14,13 +14,38 @@ PASSWORD: Final = "password"  # noqa: S105  # a label's value
 """The label's value for a password that is read once, when a database or account is set up."""
 KEY: Final = "key"
 """The label's value for a key with which an application encrypts or hashes its data."""
+KEEP_FOR_KEYS: Final = 10
+"""How many retired values an encryption key should keep. Unlike a password, it cannot be reset."""
+ENCRYPT_FIRST: Final = "the application's data must be encrypted again first"
 
 
-def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:
+def is_key(labels: Mapping[str, str]) -> bool:
+    """Return whether a secret with these labels is an application's encryption key."""
+    return labels.get(LABEL) == KEY
+
+
+def advise_keeping(name: str, keep: int) -> str:
+    """Return a clause with the command that makes a key keep its old values.
+
+    `keep` is the secret's present setting. The result is empty if the command would not raise it.
+    """
+    command = f"`strongroom secret update {name} --keep {KEEP_FOR_KEYS}`"
+    return f"; to keep its old values, run {command}" if keep < KEEP_FOR_KEYS else ""
+
+
+def describe_replaced_key(name: str, keep: int) -> str:
+    """Return the warning for a key that a rotation replaces after an eviction or a restore."""
+    return f"stored data may depend on the old value of {name}{advise_keeping(name, keep)}"
+
+
+def add_read_once_warning(
+    response: ReadOnceWarning, labels: Mapping[str, str], hook: str, keep: int
+) -> None:
     """Add a warning to a rotation's `response` if the secret's `labels` include `read-once`.
 
     The exception is a password with a hook, because the hook changes the password in the
-    application. `hook` is the name of the secret's hook, or empty.
+    application. `hook` is the name of the secret's hook, or empty. `keep` is the secret's setting.
     """
-    if labels.get(LABEL) == KEY or (labels.get(LABEL) == PASSWORD and not hook):
+    if is_key(labels) or (labels.get(LABEL) == PASSWORD and not hook):
         response["read_once"] = labels[LABEL]
+        response["keep"] = keep

@@ -194,7 +194,10 @@ def schedule_new(
 
 def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:
     """Set a secret's rotation schedule as the command-line flags specify."""
-    return connection.send(rotations.schedule_secret(args.name, body=schedule_of(args)))
+    scheduled = connection.send(rotations.schedule_secret(args.name, body=schedule_of(args)))
+    for line in cautions.of_scheduled_read_once(scheduled):
+        output.warn(line)
+    return scheduled
 
 
 def schedule_of(args: Namespace) -> rotations.ScheduleDraft:

@@ -99,9 +99,9 @@ def add_version_verbs(verbs: arguments.Verbs) -> None:
         "update",
         help="change a secret's schedule, overlap, expiry, retention, confinement and signing "
         "policy",
-        description="Changes no value; `secret rotate` does. Settings that you do not name are "
-        "unchanged. --overlap sets the default for later rotations; 0s means no overlap. "
-        "--expires applies to the primary version.",
+        description="Stores no new value; `secret rotate` does. A lower --keep destroys old "
+        "values. Settings that you do not name are unchanged. --overlap sets the default for later "
+        "rotations; 0s means no overlap. --expires applies to the primary version.",
     )
     update.set_defaults(run=_update)
     add_terms(update, keep=True, never=True)
@@ -261,7 +261,15 @@ def _update(args: Namespace) -> int:
         secret_rotation.warn_of_owed(
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
-    _warn_of_unchanged_value(args, scheduled.get("schedule") if scheduled is not None else None)
+    schedule = scheduled.get("schedule") if scheduled is not None else None
+    if destroyed := response.get("destroys"):
+        output.warn(
+            f"--keep {args.keep} destroys {_describe_versions(destroyed)} of secret {args.name}; "
+            "to get a value back from a backup, see docs/how-to/undo.md#a-wrong-value"
+        )
+    # Whoever sets --keep expects no new value, and may be about to lose old ones.
+    if args.keep is None or schedule is not None:
+        _warn_of_unchanged_value(args, schedule)
     return output.ExitCode.DONE
 
 

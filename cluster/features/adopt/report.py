@@ -24,8 +24,9 @@ from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.places import Place
 from strongroom.cluster.features.adopt.planning import Left
 from strongroom.cluster.features.adopt.readers import Reader, list_reader_lines
-from strongroom.cluster.features.adopt.rotation import Rotation
+from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.imports.patterns import is_credential_name
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 _COLUMNS: Final[Columns[Mapping[str, object]]] = (
@@ -102,6 +103,8 @@ def list_notes(
     resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
 ) -> Iterator[str]:
     """Yield notes about wrapper scripts, weak passwords, and secrets within other secrets."""
+    rotations = list_rotations(resolved.configuration, moves)
+    keys = {rotation.secret for rotation in rotations if rotation.kind == read_once.KEY}
     if wrapped := [move.service for move in moves if move.entrypoint is not None]:
         yield (
             f"{', '.join(wrapped)}: a shell as a wrapper puts the values into the program's "
@@ -112,10 +115,13 @@ def list_notes(
     for value, secrets in _group_by_value(originals).items():
         names = ", ".join(sorted(secrets))
         if resolved.narrow_needle(value).is_word:
-            yield (
-                f"{names}: easy to guess, and searched for only where a password stands; change "
-                "it as in docs/how-to/adopt.md#change-a-credential"
-            )
+            step = "change it as in docs/how-to/adopt.md#change-a-credential"
+            if keys.intersection(secrets):
+                step = (
+                    f"to change it, {read_once.ENCRYPT_FIRST}, see "
+                    "docs/how-to/secrets.md#encryption-keys"
+                )
+            yield f"{names}: easy to guess, and searched for only where a password stands; {step}"
             continue
         needle = resolved.needle(value)
         outer = {

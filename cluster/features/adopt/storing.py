@@ -90,7 +90,7 @@ class Objects:
         """Fetch the cluster's existing secrets, configs and services, to compare with `plan`.
 
         Newly created objects will get `labels`. The advice in `rotations` determines which secrets
-        also get a label that warns against rotating them.
+        also get a label that warns against rotating them. New encryption keys keep more old values.
         """
         self._given = labels
         self._connection, self._adoption = connection, plan.adoption
@@ -265,6 +265,9 @@ class Objects:
                 if response is None:  # its labels hide it from this operator
                     raise _foreign("secret", secret.name)
                 warn_if_exposed(response)
+                if self._read_once.get(secret.name) == read_once.KEY:
+                    terms = secrets.VersionTerms(keep=read_once.KEEP_FOR_KEYS)
+                    self._connection.send(secrets.update_secret(secret.name, body=terms))
         specs = {}
         for move in self._adoption.moves:
             templates = self._new_templates(move)

@@ -31,6 +31,7 @@ from strongroom.cluster.control.rules.secrets.versions import pinned_by
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.manager.reporting import undo_advice
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
@@ -482,6 +483,9 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
     when, source = "Replace the credential where it is checked, then store the new value", "FILE"
     if secret.schedule is not None:
         when, source = "Rotate it as its schedule would", "--generate"
+    if read_once.is_key(secret.labels):
+        when = "Let the application encrypt its data again by its own procedure, then store the key"
+        source = "FILE"
     fixes = (
         [findings.fix(when, "secret", "rotate", secret.name, source)] if is_primary_exposed else []
     )

@@ -37,6 +37,8 @@ class ReadOnceWarning(TypedDict):
 
     read_once: NotRequired[str]
     """The value of the `read-once` label: `password` or `key`."""
+    keep: NotRequired[int]
+    """How many retired values the secret keeps. It appears only together with `read_once`."""
     revokes_old_value: NotRequired[bool]
     """True if a hook will revoke the old value, so that the rotation cannot be undone.
 

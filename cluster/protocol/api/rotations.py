@@ -49,7 +49,7 @@ class Schedule(TypedDict):
     next_at: str | None
 
 
-class ScheduleChanged(Written, LockoutWarnings):
+class ScheduleChanged(Written, ReadOnceWarning, LockoutWarnings):
     """The response to a change of a secret's rotation schedule.
 
     The change may have removed a hook that had not finished revoking old versions. That hook is

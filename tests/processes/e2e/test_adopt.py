@@ -231,6 +231,20 @@ def test_rotation_warns_if_the_secret_looks_like_a_data_encryption_key(admin, ru
     assert "stored data may depend" in rotated.stderr
 
 
+def test_adopt_keeps_ten_values_of_a_key_and_does_not_treat_a_weak_key_as_a_password(
+    admin, run, tmp_path
+):
+    weak = write_project(tmp_path / "weak")
+    (weak / "compose.yaml").write_text(COMPOSE.replace("DB_PASSWORD", "FERNET_KEY"))
+    (weak / ".env").write_text("FERNET_KEY=changeme\n")
+    notes = json.loads(run("compose", "adopt", weak, "--apply", "--json")[1])["notes"]
+    (note,) = (note for note in notes if "easy to guess" in note)
+    assert "data must be encrypted again first" in note
+    secrets = admin.json("secret", "ls", "--filter", "name=weak-")
+    keeps = {(secret["labels"].get("read-once"), secret["keep"]) for secret in secrets}
+    assert keeps == {("key", 10), ("password", 1)}
+
+
 def test_rerun_of_compose_adopt_updates_a_database_url_but_keeps_the_stored_password(
     agent, run, tmp_path
 ):

@@ -11,7 +11,7 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.recovery.restored import REPORTED
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.host.system import iso_time
-from strongroom.cluster.protocol import ids
+from strongroom.cluster.protocol import ids, read_once
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
@@ -163,7 +163,8 @@ def must_rotate(secret: secrets.SecretRecord) -> str:
         return ""
     why = _describe_exposure({version.exposed_by for version in exposed})
     if any(version.state is secrets.VersionState.PRIMARY for version in exposed):
-        return f"must be rotated: {why}"
+        caution = f"; {read_once.ENCRYPT_FIRST}" if read_once.is_key(secret.labels) else ""
+        return f"must be rotated: {why}{caution}"
     numbers = ", ".join(str(version.number) for version in exposed)
     return f"version {numbers} must be retired: {why}"
 

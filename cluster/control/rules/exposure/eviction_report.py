@@ -16,6 +16,7 @@ from strongroom.cluster.control.rules.rotations.reports import describe_revocati
 from strongroom.cluster.control.rules.rotations.retention import needed_versions
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
 from strongroom.cluster.control.rules.secrets.versions import in_overlap
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
@@ -82,9 +83,18 @@ def _outcome(
         detail = "; ".join(reason for _, _, reason in remaining)
     else:
         outcome, detail = _outcome_after_revocations(view, secret, numbers)
+    if read_once.is_key(secret.labels):
+        detail = "; ".join(filter(None, (_advise_on_key(secret, outcome, is_primary), detail)))
     working = [number for number, _, _ in remaining]
     versions = [*working, secret.primary.number] if is_primary else working
     return _row(secret, versions, outcome, detail)
+
+
+def _advise_on_key(secret: SecretRecord, outcome: str, is_primary: bool) -> str:
+    """Return the caution for an exposed encryption key, before or after its rotation."""
+    if is_primary and outcome == MUST_ROTATE:
+        return f"it is an encryption key, so {read_once.ENCRYPT_FIRST}"
+    return read_once.describe_replaced_key(secret.name, secret.keep)
 
 
 def _row(
