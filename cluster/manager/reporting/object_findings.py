@@ -37,6 +37,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.protocol.lifetimes import RESTART_AT_RENEWAL, SERVICE_TTL_S
 from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
 from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
@@ -408,8 +409,7 @@ def _list_task_findings(
     named = sorted(visible)[:MAX_NAMED]
     for name in named:
         nodes = sorted(visible[name])
-        # A node wrote this text, and the web page offers whatever is in backquotes as a command.
-        problem = visible[name][nodes[0]].replace("`", "'")
+        problem = quote_as_text(visible[name][nodes[0]])
         where = f"node {nodes[0]}"
         if len(nodes) > 1:
             where = f"nodes {join_first(nodes, MAX_NODES)}; on {nodes[0]}"

@@ -99,7 +99,8 @@ def load_until_last_advice(path):
     blocks = re.split(r"(?m)^(?=[#$])", path.read_text(encoding="utf-8"))
     while blocks:
         typed, _, printed = blocks[-1].partition("\n")
-        if list_cluster_commands(typed) and list_cluster_commands(printed):
+        last = typed[typed.rfind("strongroom ") :]  # of a pipeline
+        if list_cluster_commands(last) and list_cluster_commands(printed):
             break
         blocks.pop()
     return "".join(blocks).splitlines()
