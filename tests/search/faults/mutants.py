@@ -215,6 +215,11 @@ MUTANTS: Final = (
                 "        if text is None:\n            return\n",
                 "        if text or text is None:\n            return\n",
             ),
+            (
+                "cluster/api/edge.py",
+                "if managers.has_damage or len(states)",
+                "if False and len(states)",
+            ),
         ),
         "leader-alone,partition-one-way,pause-engine",
     ),

@@ -63,8 +63,8 @@ BUGS: Final = {
     ),
     "minority-serves-reads": _build_bug(
         "cluster/api/edge.py",
-        "self._refuse_operator(request)\n        return",
-        "pass\n        return",
+        "is Kind.OPERATOR:\n            await self._barrier_for(request)\n",
+        "is Kind.OPERATOR:\n",
     ),
     # Presence.
     "absence-counted-anew": _build_bug(

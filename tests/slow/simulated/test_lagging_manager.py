@@ -5,10 +5,13 @@ fails, and simultaneous writes. No request carries a revision.
 """
 
 import asyncio
+import contextlib
 import time
 from functools import partial
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from strongroom.cluster.api.edge import BRIEF_S, Edge
 from strongroom.cluster.manager.listeners import JOIN_RATE
@@ -39,8 +42,8 @@ class ThreeManagers:
         self.engine = cluster.members.engine("m2")
         self.engine.lag_s = LAG_S
 
-    def write(self, method, path, body=None, at=0):
-        response = self.ask(method, path, body, at=at)
+    def write(self, method, path, body=None, by=None, at=0):
+        response = self.ask(method, path, body, by, at)
         assert response.status < 300, response
         return response.body
 
@@ -95,12 +98,12 @@ def test_status_and_root_see_what_another_manager_has_just_stored(three):
     assert "ben" in [operator["name"] for operator in listed]
 
 
-def read_after_removal(three):
+def read_after_removal(three, name="ben"):
     """Return whether an operator can list secrets at m2, just after their removal at m1."""
-    ben = three.add_operator("ben", "admin")
-    three.write("DELETE", "/v1/operators/ben")
+    removed = three.add_operator(name, "admin")
+    three.write("DELETE", f"/v1/operators/{name}")
     try:
-        return three.ask("GET", "/v1/secrets", by=ben).status == 200
+        return three.ask("GET", "/v1/secrets", by=removed).status == 200
     except errors.ClusterError:
         return False  # the removal has closed the connection
 
@@ -112,8 +115,9 @@ def test_removed_operator_reads_nothing_at_a_manager_that_lags(three):
 
 @pytest.mark.control("T-182", without="cluster/api/edge.py::Edge.barrier")
 def test_removed_operator_would_read_at_a_manager_that_lags_without_the_barrier(three, monkeypatch):
+    assert not read_after_removal(three)
     monkeypatch.setattr(Edge, "barrier", lambda _edge: asyncio.sleep(0, result=True))
-    assert read_after_removal(three)
+    assert read_after_removal(three, "eve")
 
 
 def test_manager_that_was_just_cut_off_refuses_reads_but_can_be_diagnosed(three):
@@ -213,3 +217,19 @@ def test_removed_operator_is_in_no_team_after_a_simultaneous_change(
     ]
     three.run_together(*(calls if removal_is_first else calls[::-1]), pause_s=0.1)
     assert not any(team["members"] for team in three.write("GET", "/v1/teams")["teams"])
+
+
+def test_removed_operator_has_no_signing_key_that_they_added_at_the_same_time(three):
+    ben = three.add_operator("ben", "admin")
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    body = {
+        "public_key": key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    }
+
+    def add_key():
+        with contextlib.suppress(errors.ClusterError):  # the removal may close the connection
+            three.write("POST", "/v1/signing-keys", body, at=2, by=ben)
+
+    three.cluster.members.store.sync_s = 0.5
+    three.run_together(add_key, partial(three.write, "DELETE", "/v1/operators/ben"), pause_s=0.1)
+    assert three.write("GET", "/v1/signing-keys")["keys"] == []
