@@ -17,7 +17,7 @@ name for listings.
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import groupby
 from typing import Final, Generic, TypeVar
@@ -324,7 +324,7 @@ class Table(Poisonable, Generic[R]):
         # A record in several scopes comes once from each, one after the other.
         return (self.rows[record_id] for (_name, record_id), _same in groupby(merge(*orders)))
 
-    def pick(self, record_ids: frozenset[str]) -> tuple[Stored[R], ...]:
+    def pick(self, record_ids: Collection[str]) -> tuple[Stored[R], ...]:
         """Return the existing records with the given ids, sorted by id."""
         self.check()
         if not record_ids:  # the usual case of many lookups

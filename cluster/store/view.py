@@ -18,7 +18,7 @@ Only the module `ingest` changes the view. It applies one revision at a time:
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
@@ -128,7 +128,7 @@ class Indexes:
         """Return the ids of the records that `index` lists under the value `term`."""
         return frozenset(self._ids.get((index, term), ()))
 
-    def scan(self, index: str, term: str) -> Iterable[str]:
+    def scan(self, index: str, term: str) -> Collection[str]:
         """Like `get`, but in the order of indexing, and valid only until the next change.
 
         Records lie in memory in about that order, so reading many of them is much faster.
@@ -506,7 +506,7 @@ class View:
 
     def receipts_of_node(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return every receipt of a node."""
-        return self.receipts.pick(self._indexes.get("receipt.node", node_id))
+        return self.receipts.pick(self._indexes.scan("receipt.node", node_id))
 
     def receipts_waiting(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return the receipts of a node that its agent has not reported on yet."""
@@ -523,7 +523,7 @@ class View:
 
     def receipts_of_secret(self, secret_id: SecretId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return every receipt of a secret."""
-        return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
+        return self.receipts.pick(self._indexes.scan("receipt.secret", secret_id))
 
     def scan_receipts(self, of: Literal["node", "secret"], owner_id: str) -> list[ReceiptRecord]:
         """Return every receipt of a node or secret unsorted, which is several times faster."""

@@ -185,9 +185,7 @@ class ExposedValues:
         version number). A match in another secret is found only if it is already marked as exposed.
         """
         view = self.store.view
-        looked_up = numbers if view.exposed_values.rows else ()
-        recorded = (_record_of(view, secret_id, number) for number in looked_up)
-        digests = {record.digest for record in recorded if record is not None}
+        digests = _find_recorded_digests(view, secret_id, numbers)
         for digest in digests:
             for equal in _records_with(view, digest):
                 if view.secrets.get(equal.record.secret_id) is not None:
@@ -288,6 +286,15 @@ def _record_of(view: View, secret_id: SecretId, number: VersionNumber) -> Expose
     except IntegrityError:
         return None  # As in `_digest`.
     return stored.record if stored is not None else None
+
+
+def _find_recorded_digests(
+    view: View, secret_id: SecretId, numbers: Collection[VersionNumber]
+) -> set[bytes]:
+    if len(view.exposed_values.rows) < len(numbers):  # fewer lookups for a long history
+        numbers = {stored.record.version for stored in view.exposed_values.intact()} & {*numbers}
+    recorded = (_record_of(view, secret_id, number) for number in numbers)
+    return {record.digest for record in recorded if record is not None}
 
 
 def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:

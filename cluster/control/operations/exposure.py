@@ -167,11 +167,12 @@ class Exposure:
             eviction_damage.intact_held_versions(view, receipts),
         )
         held = exposed.with_equal_values(issued)
-        is_gone = node_state(view, node_id) in _GONE
-        outcomes = eviction_outcomes(view, held if is_gone else {}, self._requests.clock.now_s())
-        outcomes += lost_exposure.absent_outcomes(view, receipts)
+        outcomes = []
+        if node_state(view, node_id) in _GONE:
+            outcomes = eviction_outcomes(view, held, self._requests.clock.now_s())
+            outcomes += lost_exposure.absent_outcomes(view, receipts)
+            outcomes = eviction_damage.with_damaged_secrets(view, node_id, outcomes)
         reused = exposed.reused(issued) if held != issued else ()
-        outcomes = eviction_damage.with_damaged_secrets(view, node_id, outcomes) if is_gone else []
         preview = _preview_eviction(view, held)
         view = receipt_limits.freeze_view(view)
         receipts = await receipt_limits.sort_paced(receipts, attrgetter("id"))

@@ -16,6 +16,7 @@ A secret needs rotation whenever a marked version is in use, also after a rollba
 An eviction stores no progress. If it is interrupted, repeating it completes the remaining work.
 """
 
+import asyncio
 import hashlib
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
@@ -274,6 +275,7 @@ class Evictions:
         await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
         failed = await self._start_rotations(context, held)
+        await asyncio.sleep(0)
         view, now_s = self.requests.store.view, self.requests.clock.now_s()
         outcomes = eviction_report.eviction_outcomes(view, held, now_s, failed)
         outcomes += lost_exposure.absent_outcomes(view, view.scan_receipts("node", node_id))
@@ -327,6 +329,7 @@ class Evictions:
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]] = {}
         # The second round finds a value that was stored again while the first one marked it.
         for _ in range(2):
+            await asyncio.sleep(0)  # after a long history, each step takes tens of milliseconds
             found = exposed.with_equal_values(issued)
             if found != held:
                 held = found

@@ -6,5 +6,4 @@ are placed on it, and each delivery is recorded before the value leaves the mana
     delivery        the list of reasons to refuse a node a service's files; begin here
     restrictions    nodes that are reserved for some services, and secrets confined to some nodes
     receipts        the record of which node may have which version
-    receipt_limits  which receipts a response of limited size contains
 """

@@ -143,7 +143,7 @@ def _replaced_versions(
     pinned, needed = rotation.pinned_now(view, secret_id), needed_versions(view, secret)
     is_rotating = rotation.get_open(view, secret_id) is not None
     listed = {version.number: version for version in secret.versions}
-    for number in numbers:
+    for number in {*listed, *(entry.version for entry in owed)}.intersection(numbers):
         version = listed.get(number)
         if revocations := [entry for entry in owed if entry.version == number]:
             for revocation in revocations:
