@@ -3,7 +3,7 @@
 Certificates, signing requests and signatures are DER in base64.
 """
 
-from typing import Annotated, Final, NotRequired, TypedDict
+from typing import Annotated, Final, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
@@ -107,15 +107,11 @@ class TrustEnrolment(NodeEnrolment):
 
 
 class OperatorEnrolment(Enrolment):
-    """An operator's new certificate.
-
-    After a renewal, `step_to_confirm` names a step of a CA rotation that waits for a confirmation.
-    """
+    """An operator's new certificate."""
 
     name: str
     role: str
     expires_at: str
-    step_to_confirm: NotRequired[str]
 
 
 class ManagerEnrolment(Enrolment):

@@ -1,7 +1,7 @@
 """Operators: the people and programs that manage the cluster."""
 
 from collections.abc import Mapping
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 from strongroom.cluster.protocol.api.enrolment import OperatorEnrolment
@@ -30,6 +30,15 @@ class Confirmation(Body):
     """The `step_to_confirm` of a renewal whose certificate the client has saved."""
 
     step: str
+
+
+class OperatorRenewal(OperatorEnrolment):
+    """An operator's renewed certificate.
+
+    `step_to_confirm` names a step of a CA rotation that waits for the client's confirmation.
+    """
+
+    step_to_confirm: NotRequired[str]
 
 
 class ConfirmedRenewal(TypedDict):
@@ -104,7 +113,7 @@ def remove_operator(name: str) -> RemovedOperator:
 
 
 @operation("POST", "/v1/renew")
-def renew_own_certificate(*, body: SigningRequest, confirms: bool = False) -> OperatorEnrolment:
+def renew_own_certificate(*, body: SigningRequest, confirms: bool = False) -> OperatorRenewal:
     """Renew the calling operator's own certificate.
 
     A CA rotation counts the operator as renewed at once, so a lost response can lock them out. With
