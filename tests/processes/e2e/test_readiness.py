@@ -11,6 +11,8 @@ import urllib.request
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
