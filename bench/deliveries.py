@@ -49,9 +49,14 @@ class AdminConnection:
         self._connection.request(method, path, body, headers)
 
     def read_response(self) -> dict[str, object]:
+        """Return the parsed body of the response to the last request."""
+        content: dict[str, object] = json.loads(self.read_bytes())
+        return content
+
+    def read_bytes(self) -> bytes:
         """Return the body of the response to the last request."""
         reply = self._connection.getresponse()
-        content: dict[str, object] = json.loads(reply.read())
+        content = reply.read()
         assert reply.status < 300, content
         self._used_at = time.monotonic()
         return content

@@ -6,8 +6,8 @@ machine's other work than the response time does, which is given as a note.
 
 import os
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from typing import Final
 
@@ -125,9 +125,9 @@ def _list_views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, s
     }
 
 
-def _measure_views(
-    testbed: Testbed, pid: int, address: str, views: Mapping[str, str]
-) -> Iterator[Row]:
+@contextmanager
+def open_browser(address: str) -> Iterator[Callable[[str], object]]:
+    """Log in at the address that `strongroom ui` printed; yield a function that loads a page."""
     host, _, entry = address.removeprefix("http://").partition("/")
     with closing(HTTPConnection("127.0.0.1", int(host.rpartition(":")[2]))) as connection:
 
@@ -139,8 +139,15 @@ def _measure_views(
             return str(response.headers.get("set-cookie"))
 
         cookie = get(f"/{entry}").partition(";")[0]
+        yield lambda path: get(path, Cookie=cookie)
+
+
+def _measure_views(
+    testbed: Testbed, pid: int, address: str, views: Mapping[str, str]
+) -> Iterator[Row]:
+    with open_browser(address) as get:
         for name, path in views.items():
-            get(path, Cookie=cookie)  # warm up, so that imports are not measured
+            get(path)  # warm up, so that imports are not measured
             taken_ms: list[float] = []
             costs = []
             for _ in range(testbed.size.rounds):
@@ -148,7 +155,7 @@ def _measure_views(
                 before, began = _read_processor_s(testbed, pid), time.perf_counter()
                 for _ in range(REQUESTS):
                     started = time.perf_counter()
-                    get(path, Cookie=cookie)
+                    get(path)
                     taken_ms.append((time.perf_counter() - started) * 1_000)
                 took_s = time.perf_counter() - began
                 costs.append(

@@ -31,6 +31,7 @@ from bench.maximums import measure_maximums
 from bench.memory import measure_memory
 from bench.pages import measure_pages
 from bench.published import publish
+from bench.reports import measure_reports
 from bench.requests import measure_requests
 from bench.rows import Row, as_report, print_progress, save_rows
 from bench.starts import measure_starts
@@ -60,6 +61,7 @@ STANDALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "backups": measure_backups,
     "envelopes": lambda _: measure_envelopes(),
     "pages": measure_pages,
+    "reports": measure_reports,
     "fleet": measure_fleet,
     "agents": measure_growth_by_agents,
     "groups": measure_staged_rotations,

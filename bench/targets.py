@@ -70,6 +70,7 @@ KEEP_ALIVE_READS_AHEAD: Final = (
 SOCKET_READS_FAILED: Final = "failed reads in all of these rounds: Strongroom"
 LIST_AHEAD: Final = "list 1000 secrets by command: ahead of OpenBao"
 SLOWEST_VIEW: Final = "slowest view of the web page, 100000 secrets, 1000 nodes"
+LONGEST_STRETCH: Final = "longest hold of the event loop, 100000 receipts, secrets: {}, nodes: {}"
 IDLE_ON_SQLITE: Final = "idle writes of a manager on SQLite"
 IDLE_ON_ETCD: Final = "idle writes of one of three managers, with etcd"
 CHECKS: Final = "a node's processor time for command and process checks"
@@ -144,6 +145,7 @@ _TARGETS: Final[dict[str, Target]] = {
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
     SLOWEST_VIEW: Target(AT_MOST, 300),
+    **{LONGEST_STRETCH.format(*of): Target(AT_MOST, 200) for of in ((5, 10), (50, 1), (1, 10))},
     **_BESIDE_RELEASE,
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),

@@ -25,7 +25,7 @@ from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.codec import encode
-from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
+from strongroom.cluster.store.records.deliveries import DeliveryRecord, ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.clusters.running import RunningCluster
@@ -58,21 +58,30 @@ def build_dropped_receipt(
     )
 
 
-def age_cluster(cluster: RunningCluster, receipts: Iterable[ReceiptRecord], links: int) -> None:
+def age_cluster(
+    cluster: RunningCluster,
+    receipts: Iterable[ReceiptRecord],
+    links: int,
+    grouped: Iterable[DeliveryRecord] = (),
+) -> None:
     """Add old delivery records and about `links` audit records to a single manager's store.
 
     The manager is stopped meanwhile. Each secret's version counter is raised, so that new versions
-    do not reuse a number in `receipts`.
+    do not reuse a number in `receipts`. `grouped` has more receipts, which are faster to store and
+    get no audit records.
     """
     (manager,) = cluster.managers
     manager.stop()
-    asyncio.run(_write_history(cluster, list(receipts), links))
+    asyncio.run(_write_history(cluster, list(receipts), links, grouped))
     manager.start()
     manager.unlock(cluster.unlock_key)
 
 
 async def _write_history(
-    cluster: RunningCluster, receipts: list[ReceiptRecord], links: int
+    cluster: RunningCluster,
+    receipts: list[ReceiptRecord],
+    links: int,
+    grouped: Iterable[DeliveryRecord],
 ) -> None:
     (manager,) = cluster.managers
     ports = manager.api_port, manager.join_port, manager.peer_port
@@ -96,7 +105,7 @@ async def _write_history(
             await store.commit(
                 Write(tuple(Create(head.registration(time.time())) for head in heads))
             )
-            await _add_receipts(store, receipts)
+            await _add_receipts(store, [*receipts, *grouped])
         finally:
             await store.close()
         each = (links - len(receipts) // RECEIPTS_PER_WRITE) // CHAINS
@@ -105,7 +114,7 @@ async def _write_history(
         await started.stop()
 
 
-async def _add_receipts(store: SealedStore, receipts: list[ReceiptRecord]) -> None:
+async def _add_receipts(store: SealedStore, receipts: list[ReceiptRecord | DeliveryRecord]) -> None:
     for start in range(0, len(receipts), RECEIPTS_PER_WRITE):
         await store.commit(Write(tuple(map(Create, receipts[start : start + RECEIPTS_PER_WRITE]))))
     for stored in store.view.secrets.values():
