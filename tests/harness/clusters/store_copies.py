@@ -1,6 +1,7 @@
 """Prepares the commands that copy a whole store: a restore, a migration and a quorum recovery."""
 
 import shutil
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -21,6 +22,7 @@ MIGRATION: Final = "migration"
 RECOVERY: Final = "quorum recovery"
 OPERATIONS: Final = (RESTORE, RESTORE_ON_ETCD, MIGRATION, RECOVERY)
 SECRET: Final = "db"
+_SAVED: Final = "saved-data"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,15 @@ class PreparedCopy:
         status = self.manager.admin("GET", "/admin/status").body
         return status["state"] == "serving" or status["step"] == "waiting for quorum, 1 of 2"
 
+    def reset(self) -> None:
+        """Restart the manager with the data that it had before the command."""
+        self.manager.stop()
+        subprocess.run(["find", self.data_dir, "-mindepth", "1", "-delete"], check=True)
+        subprocess.run(["cp", "-aT", self.cluster.base / _SAVED, self.data_dir], check=True)
+        subprocess.run(["sync", "-f", self.data_dir], check=True)
+        shutil.rmtree(self.shell.home / "strongroom", ignore_errors=True)  # a restore's context
+        self.start_manager()
+
     def sign_in(self) -> CommandLine:
         """Return a new shell that is logged in as the admin, and has seen no earlier revision."""
         home = self.cluster.base / "admin"
@@ -68,14 +79,10 @@ class PreparedCopy:
         """
         strace = shutil.which("strace") or pytest.skip("needs strace")
         log, calls = self.cluster.base / "syncs.log", "fsync,fdatasync"
-        tracing = [
-            strace,
-            "-Dfqq",
-            "--seccomp-bpf",
-            f"--trace={calls}",
-            "--signal=none",
-            f"-o{log}",
-        ]
+        # strace stops a new thread at every system call until it makes a traced one, which would
+        # slow everything down. So also trace the first calls of glibc's and Go's threads.
+        traced = f"--trace={calls},set_robust_list,sigaltstack"
+        tracing = [strace, "-Dfqq", "--seccomp-bpf", traced, "--signal=none", f"-o{log}"]
         if delay_ms:
             tracing.append(f"--inject={calls}:delay_exit={delay_ms}ms")
         program = self.manager.argv.index("manager") - 1
@@ -108,6 +115,7 @@ def prepare_copy(operation: str, links: int) -> Iterator[PreparedCopy]:
             words += ("--engine", "sqlite" if operation == RESTORE else "etcd")
         for process in cluster.managers:
             process.stop()
+        subprocess.run(["cp", "-aT", manager.base / "data", cluster.base / _SAVED], check=True)
         yield PreparedCopy(cluster, manager, shell, words)
 
 

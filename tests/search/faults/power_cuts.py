@@ -4,9 +4,6 @@ The new engine receives its copy without disk syncs. After a cut, the manager mu
 old state or the whole copy, and the command must work again. Run this in a private mount namespace.
 """
 
-import shutil
-import subprocess
-from pathlib import Path
 from typing import Final
 
 from tests.harness.clusters.running import wait_until
@@ -36,17 +33,16 @@ STEPS: Final = {
 def cut_at_each_step(operation: str) -> None:
     """Assert that no power cut during or after `operation` loses data."""
     with prepare_copy(operation, LINKS) as copy:
-        original = copy.data_dir.rename(copy.cluster.base / "original")
         disk = LoopDisk(copy.cluster.base / "disk.img", copy.data_dir)
         disk.create()
         try:
-            _reset(copy, original)
+            copy.reset()
             switched = []
             for step in STEPS[operation]:
                 _cut_after(step, copy, disk)
                 switched.append(_check_store(operation, copy))
                 if switched[-1]:
-                    _reset(copy, original)
+                    copy.reset()
             assert not switched[0], "the first cut came too late"
             assert switched[-1], "the copy was in use, and is lost"
             copy.shell.ok(*copy.words, *copy.here)
@@ -58,17 +54,6 @@ def cut_at_each_step(operation: str) -> None:
         finally:
             copy.manager.kill()
             disk.unmount()
-
-
-def _reset(copy: PreparedCopy, original: Path) -> None:
-    """Restart the manager with the data that it had before the command."""
-    copy.manager.stop()
-    subprocess.run(["find", copy.data_dir, "-mindepth", "1", "-delete"], check=True)
-    subprocess.run(["cp", "-aT", original, copy.data_dir], check=True)
-    subprocess.run(["sync", "-f", copy.data_dir], check=True)
-    for path in copy.shell.home.glob("strongroom"):  # a restore writes a context
-        shutil.rmtree(path)
-    copy.start_manager()
 
 
 def _cut_after(step: str, copy: PreparedCopy, disk: LoopDisk) -> None:
