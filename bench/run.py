@@ -34,6 +34,7 @@ from bench.published import publish
 from bench.reports import measure_reports
 from bench.requests import measure_requests
 from bench.rows import Row, as_report, print_progress, save_rows
+from bench.slow_disk import measure_slow_disk
 from bench.starts import measure_starts
 from bench.testbed import FULL, QUICK, Size, Testbed, exit_cleanly_on_signals, start_testbed
 
@@ -59,6 +60,7 @@ STANDALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "start": measure_starts,
     "dev": measure_dev,
     "backups": measure_backups,
+    "slow-disk": measure_slow_disk,
     "envelopes": lambda _: measure_envelopes(),
     "pages": measure_pages,
     "reports": measure_reports,

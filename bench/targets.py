@@ -56,6 +56,9 @@ RESTORE: Final = "restore of 100000 secrets"
 RESTORE_MEMORY: Final = "restore of 100000 secrets, memory beyond the running manager's"
 RESTORE_ON_ETCD: Final = "restore of 100000 secrets onto etcd"
 RESTORE_ON_ETCD_MEMORY: Final = f"{RESTORE_ON_ETCD}, memory beyond the running manager's"
+COPY_SLOWDOWN: Final = "{}, 10000 audit links: time with 50 ms for each sync, over a fast disk"
+COPY_SYNCS: Final = "{}, 10000 audit links: disk syncs"
+_COPIES: Final = ("restore", "restore onto etcd", "migration", "quorum recovery")
 DELIVERY: Final = "cost per delivery, 1000 agents"
 DELIVERY_OF_MANY: Final = "cost per delivery, 5000 agents"
 IN_GROUPS: Final = "rotation in groups of 100, 5000 agents, one manager"
@@ -120,6 +123,8 @@ _TARGETS: Final[dict[str, Target]] = {
     RESTORE_MEMORY: Target(AT_MOST, 100),
     RESTORE_ON_ETCD: Target(AT_MOST, 90),
     RESTORE_ON_ETCD_MEMORY: Target(AT_MOST, 100),
+    **{COPY_SLOWDOWN.format(copy): Target(AT_MOST, 2) for copy in _COPIES},
+    **{COPY_SYNCS.format(copy): Target(AT_MOST, 100) for copy in _COPIES},
     TO_FILE: Target(AT_MOST, 15),
     TO_FILE_P99: Target(AT_MOST, 50),
     BESIDE_BULK_P99: Target(AT_MOST, 500),
