@@ -1,4 +1,7 @@
-"""A lost response costs nobody their access: not in a renewal, and not with a new token."""
+"""A lost response costs nobody their access: not in a renewal, and not with a new token.
+
+Nor does a failed request after a backup cost the backup.
+"""
 
 import contextlib
 import errno
@@ -8,6 +11,7 @@ from unittest import mock
 
 import pytest
 
+from strongroom.cluster.backup import due
 from strongroom.cluster.client import enrolment
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol import errors
@@ -158,3 +162,15 @@ def test_advice_gives_a_token_if_the_replacement_is_lost_too(cluster, admin, com
     if "run this command again" in advice:
         printed = admin.run_ok(command)
     check_only_valid_token(cluster, printed)
+
+
+def test_backup_is_complete_although_it_could_not_be_recorded(cluster, admin, monkeypatch):
+    async def fail(*_arguments):
+        raise errors.StorageFull
+
+    cluster.create_secret("db", b"one")
+    monkeypatch.setattr(due, "record_backup", fail)
+    admin.run_ok("backup create saved.backup")
+    assert "may still ask for one" in admin.message
+    admin.run_ok("backup verify saved.backup --unlock-key-file -", cluster.unlock_key.encode())
+    assert "in no recorded backup" in admin.run_ok("status")
