@@ -45,7 +45,7 @@ def describe_removal(service: Service) -> list[str]:
     defaults = dict(_list_others({"replicas": 1})).items()
     own = dict(entry for entry in settings["setting"].items() if entry not in defaults)
     lines = describe(compare({**settings, "setting": own}, {kind: {} for kind in settings}))
-    if service["tasks_running"]:
+    if service.get("tasks_running"):
         lines.append("its files are erased, also for programs that still run")
     return lines
 

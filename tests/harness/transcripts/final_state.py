@@ -19,6 +19,7 @@ VARYING_FIELDS = {
     "public_key": "generated",
     "serials": "a repeated renewal leaves one more certificate",
     "root_key_since": "a revision",
+    "revision": "that of the last backup",
 }
 _RANDOM = re.compile(
     r"\b(?:[a-z2-7]{26}|(?<=root-key )\w{8}|[0-9a-f]{16,}|127\.0\.0\.1:\d+|\d{10})\b"

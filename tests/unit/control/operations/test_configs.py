@@ -166,11 +166,12 @@ async def test_secret_operations_cannot_access_a_config(lab: ControlLab) -> None
         lambda: lab.secrets.remove(lab.context(), "plain"),
         lambda: lab.versions.rollback(lab.context(), "plain", Rollback()),
         lambda: lab.versions.prune(lab.context(), "plain", Prune(keep=0)),
+        lambda: lab.exposure.where(ADMIN, "plain"),
     ]
     for attempt in attempts:
         with pytest.raises(SecretNotFound):
             await attempt()
-    for read in (lab.secrets.inspect, lab.versions.list, lab.exposure.where):
+    for read in (lab.secrets.inspect, lab.versions.list):
         with pytest.raises(SecretNotFound):
             read(ADMIN, "plain")
     assert lab.secrets.list(ADMIN).entries == []
