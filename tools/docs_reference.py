@@ -48,7 +48,8 @@ Every command takes `-h` or `--help`, and both programs print their version with
 A context holds a cluster's addresses and your credentials for it. Contexts are in
 `$XDG_CONFIG_HOME/strongroom`, by default `~/.config/strongroom`. If you have several, a change on a
 terminal names the one that it uses. Suggested commands repeat the `--context` or `--admin-socket`
-that you gave. If one has `--context CONTEXT`, fill in the name of that cluster's context.
+that you gave. If one has `--context CONTEXT`, fill in the name of that cluster's context. After
+`--admin-socket`, they assume that your only context is for the same cluster.
 
 The commands that connect through a context share these flags, which may also come before the
 command's name:"""

@@ -205,7 +205,7 @@ def _dispatch(words: list[str]) -> int:
     PRINTS_JSON.set(getattr(args, "format", None) == "json")
     IS_PIPED.set(not (sys.stdout.isatty() or sys.stderr.isatty() or words[0] == "ui"))
     if args.context == "":
-        warn("--context is empty, so it chooses no cluster; check the variable that you gave it")
+        warn("--context is empty, so the current context is used; check the variable in it")
     code: int | None = args.run(args)
     return ExitCode.DONE if code is None else code
 

@@ -91,8 +91,8 @@ def advise_new_admin(context: Context | None) -> str:
     else:
         name, enrol = "NAME", "--manager HOST:7444 --context NEW_NAME"
     return (
-        f"run `strongroom operator add {name} --role admin --admin-socket` as root on a manager, "
-        f"then `strongroom operator enrol {enrol}` with its token"
+        f"run `strongroom operator add {name} --role admin --admin-socket` as root on one of this "
+        f"cluster's managers, then `strongroom operator enrol {enrol}` with its token"
     )
 
 

@@ -135,7 +135,8 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
     )
     add = "strongroom operator add NAME --role admin --output NAME.token"
     say(f"  here:       {CLUSTER_FLAG.get().add_to_line(add)}")
-    say(f"  elsewhere:  {enrol} && strongroom operator rm {own}")
+    # On that machine, the current context may be another cluster's.
+    say(f"  elsewhere:  {enrol} --context NAME && strongroom operator rm {own} --context NAME")
 
 
 def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:

@@ -5,15 +5,21 @@ Values are read from files or standard input, and no command prints them.
 
 from argparse import Namespace
 from collections import Counter
+from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
 from strongroom.cluster.cli.shared import bulk, inspecting
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_label_change, set_api_handler
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client import cautions, layouts, output
 from strongroom.cluster.client.connection import connect
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import secrets as api
-from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.protocol.errors import ClusterError, NotFound
+
+if TYPE_CHECKING:
+    from strongroom.cluster.protocol.api.rotations import ScheduleChanged
 
 
 def _primary(secret: api.Secret) -> api.Version | None:
@@ -153,7 +159,18 @@ def _print_public_keys(args: Namespace) -> int:
 
 
 def _label(args: Namespace) -> int:
-    return bulk.change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
+    code = bulk.change_labels(args, "secret", lambda body: api.label_secret(args.name, body=body))
+    if read_once.is_key(dict([*args.labels, *args.label_add])):
+        with suppress(ClusterError, TimeoutError):  # the label is stored already
+            _warn_of_scheduled_key(connect(args).send(api.inspect_secret(args.name)))
+    return code
+
+
+def _warn_of_scheduled_key(secret: api.Secret) -> None:
+    if secret.get("schedule"):
+        key = {"name": secret["name"], "read_once": read_once.KEY, "keep": secret.get("keep", 1)}
+        for caution in cautions.of_scheduled_read_once(cast("ScheduleChanged", key)):
+            output.warn(caution)
 
 
 def _remove(args: Namespace) -> int:

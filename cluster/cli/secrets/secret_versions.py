@@ -21,7 +21,7 @@ from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.bulk import names_cell, with_others
 from strongroom.cluster.client import cautions, layouts, output
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol import errors, read_once
 from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api import secrets as api
 
@@ -268,7 +268,9 @@ def _update(args: Namespace) -> int:
             "to get a value back from a backup, see docs/how-to/undo.md#a-wrong-value"
         )
     # Whoever sets --keep expects no new value, and may be about to lose old ones.
-    if args.keep is None or schedule is not None:
+    # An encryption key has had a warning against a new value.
+    is_key = scheduled is not None and scheduled.get("read_once") == read_once.KEY
+    if (args.keep is None or schedule is not None) and not is_key:
         _warn_of_unchanged_value(args, schedule)
     return output.ExitCode.DONE
 
