@@ -6,10 +6,10 @@ client's certificate, together with the caller's rights. It also turns their res
 A manager's view can lag, but a request must see every change that was acknowledged before it began.
 So `Edge` waits at a barrier before it authenticates the caller. A barrier needs a majority:
 
-    request                                    without a majority     on a full or damaged store
-    an operator's, root's write, with a token  refused                goes on
-    a member's or deployer's write, a preview  refused                refused if the barrier fails
-    status, metrics, root's reads, the bundle  goes on, after at most `BRIEF_S`
+- Status, metrics, the trust bundle and root's reads wait at most `BRIEF_S`, and then go on, because
+  they are needed to repair a cluster. All other requests are refused without a majority.
+- On a full or damaged store, a barrier can fail although there is a majority. Requests then go on,
+  except previews and the writes of members and deployers.
 
 Deliveries to nodes have their own barrier, in `cluster.dispatcher`.
 
