@@ -49,7 +49,7 @@ class Issue:
     entropy: Entropy
     lost: LostReports
     _assigned: Assigned = field(default_factory=Assigned)
-    """A cache of the services' assignments, which every request for a value needs repeatedly."""
+    """A cache of the services' assignments, which every request for a value needs twice."""
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -60,13 +60,14 @@ class Issue:
         service runs on the node and has that secret. Raises Unavailable if the receipt cannot be
         written.
         """
-        try:
-            self._find_assignment(node_id, service, secret)
-        except PermissionDenied:
-            await self.store.barrier()  # another manager may have just assigned it
         for _ in range(DECISIONS):
             begun = self.store.moment()
-            await self.receipts.ensure(node_id, (self._find_assignment(node_id, service, secret),))
+            try:
+                assignment = self._find_assignment(node_id, service, secret)
+            except PermissionDenied:
+                await self.store.barrier()  # another manager may have just assigned it
+                assignment = self._find_assignment(node_id, service, secret)
+            await self.receipts.ensure(node_id, (assignment,))
             await self.store.barrier(since=begun)
             assignment = self._find_assignment(node_id, service, secret)
             # After a rotation in the meantime, the version assigned now has no receipt yet.
