@@ -56,6 +56,8 @@ strongroom service create api --secret source=api-token,target=token,mode=0400 -
     --uid 23101 --gid 23101 --constraint node.labels.zone!=moon --global --certificate --logs \
     --on-change-command /bin/true --health-cmd /bin/true --health-interval 10s --update-parallelism 1 \
     --update-monitor 100ms --format json
+# at once, because the first health check changes the task's state after 10 s
+strongroom service ps api --format json
 strongroom service create nowhere --secret made --uid 23102 --gid 23102 \
     --constraint node.labels.zone==moon --timeout 100ms
 strongroom service create web --secret db-password --uid 23100
@@ -65,7 +67,6 @@ strongroom service ls
 strongroom service ls --format json
 strongroom service inspect api --format json
 strongroom service ps web
-strongroom service ps api --format json
 strongroom service update web --secret-add made --format json
 strongroom service rollback web
 strongroom service update web --label-add tier=1 --replicas 1
