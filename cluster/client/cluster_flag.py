@@ -41,6 +41,8 @@ class ClusterFlag(NamedTuple):
     admin_socket: str | None = None
     is_outside: bool = False
     """Whether the socket's manager has yet to join, so that the socket reaches no cluster."""
+    is_serving: bool = False
+    """Whether the socket's manager serves, so that `unlock` is meant for another manager."""
 
     def add_to_message(self, message: str) -> str:
         """Return `message` with the flag in its commands: quoted ones, or one that is indented."""
@@ -68,6 +70,8 @@ class ClusterFlag(NamedTuple):
             return "" if is_usual_socket else f" {shlex.quote(str(socket))}"
         flags = {word.partition("=")[0] for word in words}
         if flags & {"--context", "--admin-socket", "--help", "--version"}:
+            return ""
+        if self.is_serving and words[0] == "unlock":
             return ""
         if re.match(_TAKES_ONLY_SOCKET, command):
             return "" if is_usual_socket else f" --admin-socket {shlex.quote(str(socket))}"

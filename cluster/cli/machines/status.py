@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client import output
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.summaries import list_api_addresses, qualify_sealed
 from strongroom.cluster.protocol.api import status as api
@@ -71,6 +72,7 @@ def _show_local_status(args: Namespace) -> int:
     elif output.is_for_people(args):
         from strongroom.cluster.cli.machines.status_terminal import print_local_status
 
+        CLUSTER_FLAG.set(CLUSTER_FLAG.get()._replace(is_serving=status["state"] == "serving"))
         print_local_status(status)
     else:
         _print_local(status)

@@ -48,7 +48,7 @@ class Advice:
     def type(self, line, stdin=b"", **placeholders):
         program, *words = (placeholders.get(word, word) for word in shlex.split(line))
         assert program == "strongroom", line
-        if _ON_A_MANAGER.match(f"{line} "):
+        if _ON_A_MANAGER.match(f"{line} ") and " --admin-socket /" not in line:
             # A test's manager does not listen at the default path.
             words = [word for word in words if word != "--admin-socket"]
             words += ["--admin-socket", str(self._manager.admin_socket)]

@@ -182,3 +182,12 @@ def test_status_reports_an_image_whose_signer_has_left_the_signing_team(cluster,
     Advice(bob.shell, Code.SIGNING_POLICY_ADMITS_NOTHING).follow(FILE="key", IMAGE=image)
     admin.run_ok("team update release --no-member bob")
     assert image[7:19] in Advice(admin.shell, Code.SIGNER_LEFT).look()
+
+
+def test_local_status_does_not_suggest_its_own_socket_for_unlocking_another_manager(
+    managers, admin
+):
+    managers[2].stop()
+    time.sleep(30)
+    shown = admin.run_ok(f"status --admin-socket {managers[0].admin_socket}")
+    assert "run `strongroom unlock` on it" in shown
