@@ -155,7 +155,7 @@ def test_manager_without_quorum_gives_nodes_no_secrets_leases_or_certificates(
     thief = Credential.load_from_node(cluster.agents[0].data_dir)
     cluster.agents[0].kill()
     with keep_frozen(*others):
-        assert cluster.call("GET", "/v1/nodes/n1", managers=[minority]).status == 200
+        assert minority.admin("GET", "/v1/nodes").status == 200
         assert_nothing_is_issued(cluster, minority, thief)
     wait_until(lambda: is_issued(cluster, minority, thief), "the manager issues again")
     session = RawSession(minority, thief)

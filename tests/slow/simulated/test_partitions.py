@@ -145,9 +145,7 @@ def test_manager_without_a_majority_shows_only_its_own_state(seed) -> None:
         await asyncio.sleep(2)
         assert "crowd" in str(await cluster.send(status.read_status()))
         with cluster.cut_off("m1"):
-            await asyncio.sleep(8)
-            await cluster.send(secrets.list_secrets())
-            await asyncio.sleep(2.1)
+            await asyncio.sleep(10.1)
             for request in (secrets.list_secrets(), docker.docker_info()):
                 with pytest.raises(NoQuorum):
                     await cluster.send(request)

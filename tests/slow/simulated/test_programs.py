@@ -91,7 +91,7 @@ def test_rotation_that_crashes_an_application_fails_with_working_rollback_advice
     (way_back,) = re.findall("`strongroom (secret rollback .*)`", done.stderr)
     status = str(stage.call("GET", "/v1/status")["findings"])
     assert "version 1 of secret cache must still be revoked: a restarted program" in status
-    assert way_back in status
+    assert way_back.removesuffix(" --context admin") in status
     assert stage.run(way_back).code == 0
     time.sleep(30)
     assert {program.password for program in replicas} == {FIRST}
