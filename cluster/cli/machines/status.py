@@ -65,6 +65,7 @@ def _show_local_status(args: Namespace) -> int:
     from strongroom.cluster.protocol.api.admin import read_local_status
 
     status = admin_socket.send(args.admin_socket, read_local_status())
+    CLUSTER_FLAG.set(CLUSTER_FLAG.get()._replace(is_serving=status["state"] == "serving"))
     if args.format == "json":
         output.print_json(status)
     elif args.quiet:
@@ -72,7 +73,6 @@ def _show_local_status(args: Namespace) -> int:
     elif output.is_for_people(args):
         from strongroom.cluster.cli.machines.status_terminal import print_local_status
 
-        CLUSTER_FLAG.set(CLUSTER_FLAG.get()._replace(is_serving=status["state"] == "serving"))
         print_local_status(status)
     else:
         _print_local(status)
