@@ -15,7 +15,7 @@ from importlib import import_module
 from typing import Final, Protocol, cast
 
 from strongroom import __version__
-from strongroom.cluster.cli.shared.arguments import Parser
+from strongroom.cluster.cli.shared.arguments import IDLE_FORMATTER, Parser
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, choose_flag, choose_placeholder
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -212,7 +212,7 @@ def _dispatch(words: list[str]) -> int:
 
 def _note_cluster_flag(words: list[str]) -> None:
     """Read the flags that choose the cluster ahead of the rest, since usage errors advise too."""
-    parser = ArgumentParser(add_help=False, allow_abbrev=False)
+    parser = ArgumentParser(add_help=False, allow_abbrev=False, formatter_class=IDLE_FORMATTER)
     parser.add_argument("--context", nargs="?")
     parser.add_argument("--admin-socket", nargs="?", const=DEFAULT_ADMIN_SOCKET)
     flags, rest = parser.parse_known_args(words)

@@ -39,6 +39,9 @@ class _IdleFormatter:
         return lambda *_words, **_how: ""
 
 
+IDLE_FORMATTER: Final = cast("type[argparse.HelpFormatter]", _IdleFormatter)
+
+
 class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` that prints one-line errors and does not accept abbreviated flags."""
 
@@ -57,7 +60,7 @@ class Parser(argparse.ArgumentParser):
             epilog=epilog,
             add_help=add_help,
             allow_abbrev=False,
-            formatter_class=cast("type[argparse.HelpFormatter]", _IdleFormatter),
+            formatter_class=IDLE_FORMATTER,
             **inherited,
         )
         self._again = False

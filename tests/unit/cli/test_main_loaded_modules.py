@@ -81,6 +81,14 @@ def test_piped_command_imports_no_terminal_modules(manager: Canned, context: Con
     assert [name for name in found if "terminal" in name or "readable" in name] == []
 
 
+def test_command_that_prints_no_help_builds_no_help_formatter(
+    manager: Canned, context: Context
+) -> None:
+    """Argparse's formatter imports `shutil`, and with it every compression library."""
+    manager.on("GET /v1/secrets", (200, {"secrets": []}))
+    assert "shutil" not in list_loaded("cluster", "secret", "ls", "--context", context.name)
+
+
 @pytest.mark.parametrize("package", ["cluster", "agent"])
 def test_showing_help_imports_a_limited_number_of_modules(package: str) -> None:
     assert_within_limits(count_loaded(package, "--help"), others=0, standard=43 + COLOUR_THEME)
