@@ -81,6 +81,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.threat("T-223")
 @pytest.mark.parametrize("fault", FAULTS)
 def test_operator_whose_renewal_fails_in_every_step_can_work_and_renew(cluster, admin, fault):
     begin_rotation(admin, cluster)
@@ -97,11 +98,30 @@ def test_operator_whose_renewal_fails_in_every_step_can_work_and_renew(cluster, 
     admin.run_ok("secret create db --generate --context ben")
 
 
-def test_released_client_counts_without_a_confirmation(cluster, admin, monkeypatch):
+@pytest.fixture
+def released_client(cluster, monkeypatch):
+    """Once the cluster runs, make the client renew as 0.8.0 does, which confirms nothing."""
     renew = operators.renew_own_certificate
     monkeypatch.setattr(
         enrolment.operators, "renew_own_certificate", lambda body, **_: renew(body=body)
     )
+
+
+@pytest.mark.control("T-223", without="cluster/control/operations/operators.py::Operators.confirm")
+@pytest.mark.usefixtures("released_client")
+def test_lost_renewals_would_lock_an_operator_out_without_the_confirmation(cluster, admin):
+    begin_rotation(admin, cluster)
+    for _ in (1, 2, 3):
+        with contextlib.suppress(AssertionError), losing_responses(r"POST /v1/renew"):
+            admin.shell.run("secret", "ls", "--context", "ben")  # once refused, it loses nothing
+        find_step(admin)
+        time.sleep(STEP_S)
+    assert find_step(admin)[0] > 1
+    assert admin.shell.run("secret", "ls", "--context", "ben").code != 0
+
+
+@pytest.mark.usefixtures("released_client")
+def test_released_client_counts_without_a_confirmation(cluster, admin):
     begin_rotation(admin, cluster)
     find_step(admin)
     admin.run_ok("secret ls --context ben")
@@ -110,6 +130,7 @@ def test_released_client_counts_without_a_confirmation(cluster, admin, monkeypat
     assert "operator.confirm" not in admin.run_ok("audit tail -n 100")
 
 
+@pytest.mark.threat("T-223")
 def test_confirmation_of_another_step_does_not_count(cluster):
     cluster.ok("POST", "/v1/authorities/control/rotate", {})
     for step in ("", "sign 0123456789abcdef"):
