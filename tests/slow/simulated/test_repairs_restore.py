@@ -114,6 +114,16 @@ def test_suggested_fix_gives_all_services_a_valid_password_after_restoring_an_ol
     assert site.logs_in()
 
 
+def test_rotating_a_lost_encryption_key_warns_and_names_the_command_that_keeps_its_values(site):
+    site.admin.run_ok("secret label db read-once=key")
+    restore(site, ROTATE)
+    admit_node(site)
+    printed = site.admin.run_ok("backup lost --rotate")
+    assert "stored data may depend on the old value of db" in printed
+    site.admin.run_ok(re.search("`strongroom (secret update db [^`]*)`", printed)[1])
+    assert site.admin.inspect("secret", "db")["keep"] == 10
+
+
 @pytest.mark.long
 def test_suggested_fix_restores_logins_if_no_copy_of_the_password_survives_a_restore(site):
     """The password is newer than the backup, and a reboot erased the node's copy."""
