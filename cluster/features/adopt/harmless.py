@@ -20,6 +20,7 @@ option that precedes it.
 """
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Final
@@ -181,8 +182,8 @@ def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
     if is_command:
         outline = _SHELL_VARIABLE.sub(lambda match: _mask_variable(match, inserted), outline)
     judge = _Judge(outline, _split_names(resolved.names), inserted, is_command=is_command)
-    separator = "\0" if is_command else "\n"
-    return {match[0]: outline.count(separator, 0, match.start()) + 1 for match in judge.run()}
+    separators = [match.start() for match in re.finditer("\0" if is_command else "\n", outline)]
+    return {match[0]: bisect_left(separators, match.start()) + 1 for match in judge.run()}
 
 
 @lru_cache(maxsize=1)  # every text of a project is judged with the same names
