@@ -43,6 +43,8 @@ class ClusterFlag(NamedTuple):
     """Whether the socket's manager has yet to join, so that the socket reaches no cluster."""
     is_serving: bool = False
     """Whether the socket's manager serves, so that `unlock` is meant for another manager."""
+    is_placeholder: bool = False
+    """Whether `context` is `UNKNOWN_CONTEXT`, which the user must fill in."""
 
     def add_to_message(self, message: str) -> str:
         """Return `message` with the flag in its commands: quoted ones, or one that is indented."""
@@ -108,7 +110,7 @@ def choose_flag(context: str | None, admin_socket: str | None = None) -> Cluster
 def choose_placeholder() -> ClusterFlag:
     """Return the flag for advice about a cluster that the command reached without a context."""
     names, _ = _load_contexts()
-    return ClusterFlag(UNKNOWN_CONTEXT if len(names) > 1 else None)
+    return ClusterFlag(UNKNOWN_CONTEXT, is_placeholder=True) if len(names) > 1 else ClusterFlag()
 
 
 def choose_flag_for_new(context: str) -> ClusterFlag:

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import count
 from typing import TYPE_CHECKING
 
-from strongroom.cluster.client.output import say
+from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
+from strongroom.cluster.client.output import say, warn
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.rights import Right
@@ -19,6 +20,7 @@ class PrintedCommands:
         """`for_people` wraps comments to the terminal's width, and keeps new keys out of files."""
         self._for_people = for_people
         self._files: set[str] = set()
+        self._has_warned = False
 
     def show(self, words: Sequence[str], comment: str = "") -> None:
         """Print `comment` as a shell comment, and then `strongroom` with the arguments `words`."""
@@ -28,7 +30,18 @@ class PrintedCommands:
             write_wrapped(comment, first="  # ", indent="  # ")
         elif comment:
             say(f"  # {comment}")
-        say(f"  {self.format(words)}")
+        line, flag = self.format(words), CLUSTER_FLAG.get()
+        # A script may run the commands that it gets, and would not fill in a placeholder.
+        runnable = flag._replace(context=None) if flag.is_placeholder else flag
+        if self._for_people or runnable.add_to_line(line) == flag.add_to_line(line):
+            say(f"  {line}")
+            return
+        if not self._has_warned:
+            self._has_warned = True
+            warn("the printed commands name no context; run them with an admin's for this cluster")
+        token = CLUSTER_FLAG.set(runnable)
+        say(f"  {line}")
+        CLUSTER_FLAG.reset(token)
 
     def show_rights(self, rights: Iterable["Right"]) -> None:
         """Describe each access right that a restore disabled, with the command to enable it."""

@@ -2,6 +2,7 @@
 
 import io
 import json
+import sys
 
 import pytest
 
@@ -114,3 +115,20 @@ def test_recover_quorum_prints_commands_to_readmit_locked_out_nodes_and_operator
         [*command.split(), "--admin-socket", admin.endpoint]
         for command in ("operator admit ada", "backup lost", "node admit n1")
     ]
+
+
+@pytest.mark.parametrize(("is_terminal", "flag"), [(False, []), (True, ["--context", "CONTEXT"])])
+def test_only_a_terminal_gets_a_placeholder_for_the_unknown_context(
+    run, admin, words, files, context, monkeypatch, is_terminal, flag
+):
+    """A script may run the commands that it gets, and would not fill in the placeholder."""
+    files.save(context._replace(name="other"))
+    commands = [["backup", "rights", "admit", kind] for kind in ("team", "unlock-key")]
+    rights = [{"kind": "team", "description": "x", "command": command} for command in commands]
+    review = {"rights": rights, "operators": ["alice"], "unlock_keys": []}
+    line = json.dumps({"step": "rights are suspended", "review": review}).encode()
+    admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    done = run(*words, "--yes")
+    assert find_commands(done.out) == [[*command, *flag] for command in commands]
+    assert done.err.count("name no context") == (not is_terminal)
