@@ -49,7 +49,8 @@ A context holds a cluster's addresses and your credentials for it. Contexts are 
 `$XDG_CONFIG_HOME/strongroom`, by default `~/.config/strongroom`. If you have several, a change on a
 terminal names the one that it uses. Suggested commands repeat the `--context` or `--admin-socket`
 that you gave. If one has `--context CONTEXT`, fill in the name of that cluster's context. After
-`--admin-socket`, they assume that your only context is for the same cluster.
+`--admin-socket`, they assume that your only context is for the same cluster. A list of commands in
+a pipe gets no such placeholder, because a script may run it.
 
 The commands that connect through a context share these flags, which may also come before the
 command's name:"""
