@@ -17,6 +17,7 @@ VARYING_FIELDS = {
     "uid": "drawn at random",
     "gid": "drawn at random",
     "public_key": "generated",
+    "size": "that of a generated RSA key is random, and the values themselves are compared",
     "serials": "a repeated renewal leaves one more certificate",
     "root_key_since": "a revision",
     "revision": "that of the last backup",
