@@ -78,9 +78,8 @@ def test_failed_unit_test_is_reported_before_any_slow_suite_begins(run):
 def test_first_failure_interrupts_the_parallel_ci_jobs(run, tmp_path):
     endless = "trap 'touch $@.cleaned; exit' INT; touch $@.runs; while :; do sleep 0.1; done"
     failing = "until test -e e2e.runs -a -e test.runs; do sleep 0.1; done; false"
-    lane = f'test -z "$(ARGS)" || {{ {endless}; }}'
-    recipes = {"e2e": endless, "test": lane, "test-release": failing}
-    code, last, begun = run(".ci/run", recipes)
+    lanes = f'case "$(ARGS)" in tests/servers) {endless};; tests/slow) {failing};; esac'
+    code, last, begun = run(".ci/run", {"e2e": endless, "test": lanes})
     assert code == 2
     assert last == "0 passed, 1 failed"
     assert {path.stem for path in tmp_path.glob("*.cleaned")} == {"e2e", "test"}
