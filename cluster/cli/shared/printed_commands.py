@@ -38,7 +38,10 @@ class PrintedCommands:
             return
         if not self._has_warned:
             self._has_warned = True
-            warn("the printed commands name no context; run them with an admin's for this cluster")
+            warn(
+                "the printed commands name no context, so they use the current one; check that it "
+                "is an admin's context for this cluster, or add --context"
+            )
         token = CLUSTER_FLAG.set(runnable)
         say(f"  {line}")
         CLUSTER_FLAG.reset(token)
