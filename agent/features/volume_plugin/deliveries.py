@@ -84,6 +84,8 @@ class Deliveries:
         failure = self._get_connection_failure()
         if "`strongroom unlock`" in failure:
             return f"no manager is reachable ({failure})"
+        if failure.endswith("(HTTP 503)"):  # it runs and is unlocked, but may be migrating
+            return f"no manager is reachable ({failure}); see `strongroom status`"
         detail = f" ({failure})" if failure else ""
         return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
 
