@@ -8,17 +8,23 @@ import asyncio
 import contextlib
 import time
 from functools import partial
+from urllib.parse import urlsplit
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from strongroom.cluster.api.edge import BRIEF_S, Edge
+from strongroom.cluster.control.issuing import Request
+from strongroom.cluster.features.sign_on.provider import Web
 from strongroom.cluster.manager.listeners import JOIN_RATE
+from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.https_client import request
 from tests.harness.clusters.running import TRUST_DOMAIN, parse_response
 from tests.harness.security.attacker import build_anonymous_credential, enrol_operator
+from tests.harness.servers.id_tokens import CLIENT_ID, SigningProvider, build_claims, sign_id_token
 from tests.harness.simulation.processes import simulated_cluster
 
 LAG_S = 1.5
@@ -51,9 +57,9 @@ class ThreeManagers:
         managers, credential = [self.cluster.managers[at]], by or self.cluster.operator
         return self.cluster.call(method, path, body, credential=credential, managers=managers)
 
-    def ask_anonymously(self, path):
+    def ask_anonymously(self, path, body=b"{}", method="POST"):
         reply = request(
-            [self.cluster.managers[1].join], "POST", f"/v1/{path}", body=b"{}",
+            [self.cluster.managers[1].join], method, f"/v1/{path}", body=body,
             context=build_anonymous_credential(self.cluster).context(),
             trust_domain=TRUST_DOMAIN, timeout_s=60,
         )  # fmt: skip
@@ -96,6 +102,28 @@ def test_status_and_root_see_what_another_manager_has_just_stored(three):
     three.write("POST", "/v1/operators", {"name": "ben", "role": "admin"})
     listed = three.cluster.managers[1].admin("GET", "/v1/operators").body["operators"]
     assert "ben" in [operator["name"] for operator in listed]
+
+
+def test_login_obeys_sign_on_settings_that_another_manager_has_just_stored(three, monkeypatch):
+    provider = SigningProvider("https://idp.test", "")
+
+    def call_provider(_web, _method, url, _body, _headers):
+        return provider.handle_get(urlsplit(url).path)
+
+    def log_in():
+        csr = make_csr(new_key())
+        claims = build_claims("bob", Request.of(csr).digest, time.time(), groups=["root"])
+        body = {"id_token": sign_id_token(provider.signers[0], claims), "csr": csr}
+        return three.ask_anonymously("login", msgspec.json.encode(body))
+
+    monkeypatch.setattr(Web, "_call", call_provider)
+    settings = {"issuer": provider.issuer, "client_id": CLIENT_ID}
+    three.write("PUT", "/v1/sign-on", settings)
+    assert three.ask_anonymously("login", None, "GET").status == 200
+    three.write("PUT", "/v1/sign-on", {**settings, "required_groups": ["staff"]})
+    assert log_in().status == 403
+    three.write("PUT", "/v1/sign-on", {**settings, "admin_group": "root"})
+    assert log_in().body["role"] == "admin"
 
 
 def read_after_removal(three, name="ben"):
