@@ -5,7 +5,6 @@ from typing import Final
 
 from strongroom.cluster.client.output import cell
 
-_UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
 _AGES_S: Final = (("years", 31_557_600), ("months", 2_629_800), ("days", 86_400), ("hours", 3_600))
 _KIB: Final = 1024
 
@@ -14,12 +13,6 @@ def who(caller: object) -> str:
     """Shorten a SPIFFE id for display by removing its `spiffe://TRUST_DOMAIN/` prefix."""
     name = cell(caller)
     return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in the syntax of command-line flags, such as `30d`."""
-    whole = (f"{seconds / size:g}{unit}" for unit, size in _UNITS_S if seconds % size == 0)
-    return next(whole, f"{seconds:.10g}s") if seconds else "0s"
 
 
 def size(count: float) -> str:

@@ -22,6 +22,7 @@ from strongroom.cluster.client import readable, terminal
 from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import as_text, cell
 from strongroom.cluster.host.system import Clock
+from strongroom.cluster.protocol.parsing import format_duration
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
 NOTHING: Final = terminal.Span("(none)", terminal.Tone.FAINT)
@@ -129,7 +130,7 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
             text = add_flag(as_text(value) if heading in _FROM_NODES else value)
             return _PERSON.sub(lambda found: readable.who(found[0]), text)
         case int() | float() if heading.endswith(" S"):
-            return readable.duration(value)
+            return format_duration(value)
         case int() if heading in {"SIZE", "BYTES"}:
             return readable.size(value)
         case _:

@@ -7,11 +7,12 @@ from typing import Final
 from strongroom.cluster.cli.delivery.signing_preview import confirm
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, duration, set_api_handler
 from strongroom.cluster.cli.shared.backup_advice import ask_for_backup
-from strongroom.cluster.client import layouts, output, readable
+from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import OLDER_MANAGER, Connection, connect
 from strongroom.cluster.protocol.api import authorities as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound, Unavailable
 from strongroom.cluster.protocol.lifetimes import list_lifetime_warnings
+from strongroom.cluster.protocol.parsing import format_duration
 
 _STEPS: Final = {
     "workload": (
@@ -103,8 +104,8 @@ def _list(args: Namespace) -> None:
 def _update(args: Namespace) -> None:
     body = api.AuthorityUpdate(service_ttl_s=args.service_ttl)
     response = connect(args).send(api.update_authorities(body=body))
-    lifetime = readable.duration(response["service_ttl_s"])
-    previous = readable.duration(response["previous_service_ttl_s"])
+    lifetime = format_duration(response["service_ttl_s"])
+    previous = format_duration(response["previous_service_ttl_s"])
     done = f"from their next renewal, services' certificates last {lifetime} (before: {previous})"
     output.print_result(args, response, done, name=lifetime)
     output.warn(f"a removed service's certificates stay valid for up to {lifetime}")

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from strongroom.cluster.cli.shared.changes import Entries, Value, compare, describe
-from strongroom.cluster.client.readable import duration
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.api.services import Service
+from strongroom.cluster.protocol.parsing import format_duration
 
 _PARTS: Final[Mapping[str, type[Body]]] = {
     "on_change": service_specs.OnChangeDraft,
@@ -93,7 +93,7 @@ def _format_options(reference: service_specs.ReferenceDraft) -> str:
         "mode": None if mode == service_specs.ReferenceDraft.mode else mode,
         "version": None if version == service_specs.ReferenceDraft.version else version,
         "on-lease-loss": None if reference.on_lease_loss == "keep" else reference.on_lease_loss,
-        "lease": reference.lease_s and duration(reference.lease_s),
+        "lease": reference.lease_s and format_duration(reference.lease_s),
     }
     given = [f"{name}={value}" for name, value in options.items() if value is not None]
     return ",".join([*given, "previous"] if reference.previous else given)
@@ -127,6 +127,6 @@ def _format_value(name: str, value: object) -> Value:
         case str() if name == "on_change_signal":
             return value.upper().removeprefix("SIG")
         case int() | float() if name.endswith("_s"):
-            return duration(value)
+            return format_duration(value)
         case _:
             return str(value)

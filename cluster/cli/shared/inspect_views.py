@@ -13,6 +13,7 @@ from strongroom.cluster.protocol.api import nodes, rollouts, secrets, services, 
 from strongroom.cluster.protocol.api.rotations import Schedule
 from strongroom.cluster.protocol.api.service_specs import Reference, UpdateDraft
 from strongroom.cluster.protocol.api.usage import Usage
+from strongroom.cluster.protocol.parsing import format_duration
 
 
 def _show_secret(secret: secrets.Secret) -> None:
@@ -44,7 +45,7 @@ def _show_secret(secret: secrets.Secret) -> None:
 
 def _describe_schedule(schedule: Schedule) -> str:
     every_s, hook = schedule["every_s"], schedule["hook"]
-    when = f"every {readable.duration(every_s)}" if every_s else "on request"
+    when = f"every {format_duration(every_s)}" if every_s else "on request"
     length = f", length {schedule['length']}" if schedule["length"] else ""
     text = f"Rotates {when} ({schedule['generator']}{length})"
     text += f" by the hook {hook}" if hook else ""

@@ -7,7 +7,8 @@ from typing import Any, Final
 from markupsafe import Markup, escape
 
 from strongroom.cluster.client.output import cell
-from strongroom.cluster.client.readable import duration, exact_time, size, who
+from strongroom.cluster.client.readable import exact_time, size, who
+from strongroom.cluster.protocol.parsing import format_duration
 from strongroom.cluster.protocol.printable import printable
 
 _CELL_START: Final = re.compile(r"<(tr|td)\b")
@@ -36,7 +37,7 @@ def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "cell": cell,
-    "duration": duration,
+    "duration": format_duration,
     "exact_time": exact_time,
     "size": size,
     "who": who,

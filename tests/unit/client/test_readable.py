@@ -3,9 +3,9 @@
 import pytest
 from jinja2.filters import do_filesizeformat
 
-from strongroom.cluster.client.readable import duration, relative_time, size
+from strongroom.cluster.client.readable import relative_time, size
 from strongroom.cluster.host.system import iso_time
-from strongroom.cluster.protocol.parsing import duration_s
+from strongroom.cluster.protocol.parsing import duration_s, format_duration
 
 NOW_S = 1_800_000_000.0
 
@@ -30,7 +30,7 @@ def test_time_is_formatted_relative_to_now(ahead_s, text):
 
 @pytest.mark.parametrize("seconds", [0.5, 45, 90, 3_600, 2_592_000, 2_592_001])
 def test_formatted_duration_parses_to_the_same_value(seconds):
-    assert duration_s(duration(seconds)) == seconds
+    assert duration_s(format_duration(seconds)) == seconds
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 1_023, 1_024, 511_999, 2**31, 2**41])
