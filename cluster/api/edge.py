@@ -187,7 +187,7 @@ class Edge:
 
     async def _authenticate(self, request: Request) -> Principal:
         await self.catch_up(request)
-        address = request.client.host if request.client else "unknown"
+        address = request.client.host if request.client else ""
         principal = principal_of(caller_of(request.scope), self.store.view, address)
         # A refusal has the revision that it was decided at, so that the client does not read an
         # older state from another manager afterwards. Unauthenticated clients do not get it.
@@ -204,8 +204,9 @@ class Edge:
         A long poll calls this method because rights can change while the request waits. Raises
         Unauthenticated if the principal's certificate is no longer accepted.
         """
-        caller = principal.caller
-        return principal if caller is None else principal_of(caller, self.store.view)
+        if principal.caller is None:
+            return principal
+        return principal_of(principal.caller, self.store.view, principal.address)
 
     def revision(self) -> str:
         """Return the newest revision that this manager has seen, as a header's value."""

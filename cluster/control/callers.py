@@ -78,7 +78,7 @@ def granted(
 
 def anonymous(address: str) -> Principal:
     """Return the principal of a caller without a certificate; `address` is its IP address."""
-    return Principal(None, f"anonymous@{address}", Role.ANONYMOUS)
+    return Principal(None, f"anonymous@{address or 'unknown'}", Role.ANONYMOUS, address=address)
 
 
 def serial_text(serial: int) -> str:
@@ -86,11 +86,12 @@ def serial_text(serial: int) -> str:
     return format(serial, "x")
 
 
-def principal_of(caller: Caller | None, view: View, address: str = "unknown") -> Principal:
+def principal_of(caller: Caller | None, view: View, address: str = "") -> Principal:
     """Look up a caller's current rights in `view`, and return a `Principal`.
 
-    If `caller` is None, the result is an anonymous client at `address`. Raises Evicted for a
-    removed node, and Unauthenticated if the cluster does not accept the certificate.
+    `address` is the IP address of the connection. If `caller` is None, the result is an anonymous
+    client. Raises Evicted for a removed node, and Unauthenticated if the cluster does not accept
+    the certificate.
     """
     if caller is None:
         return anonymous(address)
@@ -99,27 +100,27 @@ def principal_of(caller: Caller | None, view: View, address: str = "unknown") ->
         raise Unauthenticated
     match caller.identity.kind:
         case Kind.NODE:
-            return _authenticate_node(caller, view)
+            return _authenticate_node(caller, view, address)
         case Kind.OPERATOR:
-            return _authenticate_operator(caller, view)
+            return _authenticate_operator(caller, view, address)
         case Kind.MANAGER:
-            return _authenticate_manager(caller, view)
+            return _authenticate_manager(caller, view, address)
         case Kind.SERVICE:
             # Services have no rights here; TLS already refuses their certificates.
             raise Unauthenticated
 
 
-def _authenticate_node(caller: Caller, view: View) -> Principal:
+def _authenticate_node(caller: Caller, view: View, address: str) -> Principal:
     stored = view.nodes.get(caller.identity.subject)
     if stored is None:
         raise Unauthenticated
     if stored.record.revoked_at is not None:
         raise Evicted
     _check_serial(caller, stored.record.serials)
-    return Principal(caller.identity, str(caller.identity), Role.NODE)
+    return Principal(caller.identity, str(caller.identity), Role.NODE, address=address)
 
 
-def _authenticate_operator(caller: Caller, view: View) -> Principal:
+def _authenticate_operator(caller: Caller, view: View, address: str) -> Principal:
     stored = view.operators.get(caller.identity.subject)
     if stored is not None and stored.record.waits:
         # Only the owner of a current certificate is told why they are refused.
@@ -138,11 +139,11 @@ def _authenticate_operator(caller: Caller, view: View) -> Principal:
     if stored.record.removed_at is not None:
         raise Unauthenticated
     _check_serial(caller, stored.record.serials)
-    return operator_rights(view, stored.record, caller)
+    return operator_rights(view, stored.record, caller, address)
 
 
 def operator_rights(
-    view: View, operator: OperatorRecord, caller: Caller | None = None
+    view: View, operator: OperatorRecord, caller: Caller | None = None, address: str = ""
 ) -> Principal:
     """Return a `Principal` with the rights that an operator gets from their role and teams.
 
@@ -150,10 +151,10 @@ def operator_rights(
     """
     identity = caller.identity if caller is not None else None
     role, grants = _OPERATOR_ROLES[operator.role], grants_of(view, operator)
-    return Principal(identity, str(identity or ""), role, operator.labels, grants, caller)
+    return Principal(identity, str(identity or ""), role, operator.labels, grants, caller, address)
 
 
-def _authenticate_manager(caller: Caller, view: View) -> Principal:
+def _authenticate_manager(caller: Caller, view: View, address: str) -> Principal:
     stored = view.managers.get(caller.identity.subject)
     if stored is None:
         raise Unauthenticated
@@ -165,7 +166,7 @@ def _authenticate_manager(caller: Caller, view: View) -> Principal:
             role = Role.JOINING_MANAGER
         case ManagerState.REMOVING | ManagerState.REMOVED:
             raise Unauthenticated
-    return Principal(caller.identity, str(caller.identity), role)
+    return Principal(caller.identity, str(caller.identity), role, address=address)
 
 
 def _check_serial(caller: Caller, serials: tuple[str, ...]) -> None:

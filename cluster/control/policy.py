@@ -63,6 +63,8 @@ class Principal:
 
     A long-running request uses them to check that the operator still has access.
     """
+    address: str = field(default="", compare=False)
+    """The IP address of the client's connection, for the audit log. It gives no rights."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -533,4 +535,5 @@ def _make_entry(
         resource=str(resource),
         allowed=allowed,
         detail=detail,
+        address=principal.address,
     )

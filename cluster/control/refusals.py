@@ -69,7 +69,10 @@ class Refusals:
         key = (entry.caller, entry.action, entry.resource.partition("/")[0], _get_extra_key(entry))
         counted = self._table.get(key)
         if counted is not None:
-            self._table[key] = msgspec.structs.replace(counted, count=counted.count + entry.count)
+            # The first address would blame one machine for the requests of another.
+            address = counted.address if counted.address == entry.address else ""
+            count = counted.count + entry.count
+            self._table[key] = msgspec.structs.replace(counted, count=count, address=address)
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
         else:

@@ -21,6 +21,11 @@ from strongroom.cluster.control.callers import grants_of, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize, refusal
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.rules.formats import check_steps_storable
+from strongroom.cluster.control.rules.rights.record_changes import (
+    divide_changes,
+    list_changes,
+    with_changes,
+)
 from strongroom.cluster.control.rules.rights.right_changes import describe_changes
 from strongroom.cluster.control.rules.rights.write_checks import check_write
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
@@ -228,7 +233,8 @@ class Requests:
             decision = decide(view)
             check_steps_storable(view, decision.steps)
             responses.append(decision.response)
-            return Write(tuple(decision.steps), (entry,)) if decision.steps else None
+            steps = tuple(decision.steps)
+            return Write(steps, (with_changes(entry, steps),)) if steps else None
 
         try:
             await self.store.update(write)
@@ -305,17 +311,7 @@ class _Attempt:
         step_targets = {_get_target(step) for step in steps}
         guards = [step for step in conditions if _get_target(step) not in step_targets]
 
-        # The first resource always gets an audit entry; the others only with `further_details`.
-        detail_parts = (
-            decision.detail,
-            describe_attachments(decision.steps),
-            describe_changes(decision.steps, audit_entries[0].resource),
-        )
-        details = ("; ".join(filter(None, detail_parts)), *decision.further_details)
-        audit = tuple(
-            msgspec.structs.replace(entry, request_id=self._context.request_id, detail=detail)
-            for entry, detail in zip(audit_entries, details, strict=False)
-        )
+        audit = self._complete_entries(audit_entries, decision)
         return Write(steps=(*steps, *guards, Create(record)), audit=audit, keyring=decision.keyring)
 
     def result(self, revision: int) -> Result[dict[str, object]]:
@@ -328,6 +324,27 @@ class _Attempt:
         number = revision if self._replayed_at is None else self._replayed_at
         self._result.body["revision"] = str(self._requests.store.revision(number))
         return self._result
+
+    def _complete_entries(
+        self, entries: Sequence[AuditEntry], decision: Decision[Mapping[str, object]]
+    ) -> tuple[AuditEntry, ...]:
+        """Add the request's id and effects to `entries`, which has one entry for each resource.
+
+        The first resource always keeps its entry; the others only with `further_details`.
+        """
+        changes = list_changes(decision.steps)
+        detail_parts = (
+            decision.detail,
+            describe_attachments(decision.steps),
+            describe_changes(changes, entries[0].resource),
+        )
+        details = ("; ".join(filter(None, detail_parts)), *decision.further_details)
+        shares = divide_changes(changes, [entry.resource for entry in entries[: len(details)]])
+        request_id = self._context.request_id
+        return tuple(
+            msgspec.structs.replace(entry, request_id=request_id, detail=detail, changes=share)
+            for entry, detail, share in zip(entries, details, shares, strict=False)
+        )
 
     def _make_request_record(
         self, decision: Decision[Mapping[str, object]], expires_at: float

@@ -52,7 +52,7 @@ class Issue:
     """A cache of the services' assignments, which every request for a value needs twice."""
 
     async def issue(
-        self, node_id: NodeId, service: str, secret: str, recipient: Recipient
+        self, node_id: NodeId, service: str, secret: str, recipient: Recipient, address: str = ""
     ) -> Issued:
         """Return the value of `secret` for `service` on a node, encrypted to `recipient`.
 
@@ -67,7 +67,7 @@ class Issue:
             except PermissionDenied:
                 await self.store.barrier()  # another manager may have just assigned it
                 assignment = self._find_assignment(node_id, service, secret)
-            await self.receipts.ensure(node_id, (assignment,))
+            await self.receipts.ensure(node_id, (assignment,), address)
             await self.store.barrier(since=begun)
             assignment = self._find_assignment(node_id, service, secret)
             # After a rotation in the meantime, the version assigned now has no receipt yet.

@@ -30,9 +30,10 @@ class Renewals:
         node_id: NodeId,
         connection: AgentConnection,
         serial: str,
+        address: str = "",
     ) -> None:
         self._nodes, self._services, self._node_id = nodes, services, node_id
-        self._connection = connection
+        self._connection, self._address = connection, address
         self.own_serials = {serial} if serial else set()
         """The serial numbers of the node certificates that this session's agent has had.
 
@@ -62,7 +63,9 @@ class Renewals:
         if self._renewals > RENEWALS:
             raise SessionExpired("too many certificate renewals in one session")
         try:
-            certificate = await self._nodes.renew_node(self._node_id, csr, self.own_serials)
+            certificate = await self._nodes.renew_node(
+                self._node_id, csr, self.own_serials, self._address
+            )
         except ClusterError as error:
             await self._connection.send(wire.Refusal(error.code, error.message))
             return
@@ -83,7 +86,9 @@ class Renewals:
             )
             return False
         try:
-            certificate = await self._services.issue(self._node_id, service_id, request.csr, agent)
+            certificate = await self._services.issue(
+                self._node_id, service_id, request.csr, agent, self._address
+            )
         except ClusterError as error:
             await self._connection.send(wire.ServiceCertificateRefused(service_id, error.code))
             return False

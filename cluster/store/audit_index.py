@@ -27,7 +27,8 @@ from strongroom.cluster.store.start_check import checkpoint_of
 MAX_OPENED: Final = 10_000
 """The size limit of the cache of opened (decrypted) audit records.
 
-Both records and their log entries count towards it. Each takes a few hundred bytes.
+Records, their log entries and the changes in those count towards it. Each takes a few hundred
+bytes.
 """
 MAX_RUN: Final = 500
 """The maximum number of audit records to pass to one call of `AuditIndex.read`.
@@ -140,7 +141,8 @@ class AuditIndex:
         return sorted(found, key=lambda placed: placed.position)
 
     def _add_to_cache(self, read: Sequence[Placed]) -> None:
-        count = sum(1 + len(placed.record.entries) for placed in read)
+        entries = [entry for placed in read for entry in placed.record.entries]
+        count = len(read) + len(entries) + sum(len(entry.changes) for entry in entries)
         if self._opened_size + count > MAX_OPENED:
             self._opened, self._opened_size = {}, 0
         self._opened.update((placed.position, placed) for placed in read)

@@ -18,7 +18,7 @@ generation higher than any that this manager has seen for the same id.
 from asyncio import Future
 from collections import deque
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
@@ -28,9 +28,10 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.seal.envelope import seal_record, sealed_size
 from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.store.audit_limits import MAX_CHANGE_BYTES, cut_changes, strip_entries
 from strongroom.cluster.store.history import History
 from strongroom.cluster.store.records.audit import AuditEntry
-from strongroom.cluster.store.records.codec import check_writable, encode
+from strongroom.cluster.store.records.codec import FORMAT_OF, check_writable, encode
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.rollout_journal import next_step_id
 from strongroom.cluster.store.steps import (
@@ -57,7 +58,8 @@ of conditions is reserved.
 AUDIT_BYTES: Final = 16 * 1024
 """How many bytes of each transaction the store reserves for its own bookkeeping.
 
-This leaves room for padding, and for the fixed overhead of the `OWN_OPERATIONS`.
+This leaves room for padding, for the fixed overhead of the `OWN_OPERATIONS`, and for what
+`_fit_changes` does not count.
 """
 AUDIT_GROWTH = 1.2
 """The factor by which the size of audit entries is multiplied to allow for padding."""
@@ -372,7 +374,9 @@ def prepare(
     keys = [put.key for put in parts.puts] + [delete.key for delete in parts.deletes]
     if len(set(keys)) != len(keys):
         raise errors.InvariantViolation("a write changes each record once")
-    return Pending(
+    if keyring.format < FORMAT_OF["audit.entries.changes"]:
+        audit = strip_entries(audit)
+    pending = Pending(
         done=done,
         compares=tuple(dict.fromkeys(parts.compares)),
         guards=write.guards,
@@ -383,6 +387,23 @@ def prepare(
         writes=unattached_writes,
         audit_bytes=audit_size(audit, unattached_writes),
     )
+    is_small = pending.size <= MAX_CHANGE_BYTES
+    return pending if is_small else _fit_changes(pending)
+
+
+def _fit_changes(write: Pending) -> Pending:
+    """Cut the changes in a large write's audit entries to their limit, or to the room that is left.
+
+    If the write would fit into a transaction without addresses and changes, the result fits too.
+    """
+    other_bytes = write.size - write.audit_bytes
+    free_bytes = interface.MAX_TRANSACTION_BYTES - AUDIT_BYTES - other_bytes
+    bare_bytes = audit_size(strip_entries(write.audit), write.writes)
+    room_bytes = int((free_bytes - bare_bytes) / AUDIT_GROWTH)
+    audit = cut_changes(write.audit, min(room_bytes, MAX_CHANGE_BYTES))
+    # Addresses and the notes of a cut are short. If need be, they use the reserve.
+    audit_bytes = min(audit_size(audit, write.writes), max(free_bytes, bare_bytes))
+    return replace(write, audit=audit, audit_bytes=audit_bytes)
 
 
 def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]) -> int:

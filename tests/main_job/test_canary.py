@@ -136,11 +136,23 @@ def send_canaries(canaries: Canaries) -> None:
         response = cluster.call("POST", path, body, credential=credential)
         assert response.status >= 400
         canaries.errors += repr((response.body, response.headers)).encode()
+    send_in_settings(cluster, third.hex())
     # Restart the agent while the value is mounted.
     agent.kill()
     agent.start()
     wait_until(lambda: agent.text().count("link.opened") == 2, "the agent is back")
     assert agent.read(SERVICE, NAME) == second
+
+
+def send_in_settings(cluster: RunningCluster, word: str) -> None:
+    """Set and remove commands, a URL and a generator's format that contain `word`."""
+    for health in ({"command": ["/bin/check", word]}, {"url": f"http://127.0.0.1:9/?key={word}"}):
+        settings = {"health": health, "on_change": {"command": ["/bin/reload", word]}}
+        cluster.ok("POST", "/v1/services", {"name": "idle", "replicas": 0, **settings})
+        cluster.ok("DELETE", "/v1/services/idle")
+    schedule = {"generator": word + "{b:32}", "every_s": 86_400}
+    cluster.ok("PUT", f"/v1/secrets/{NAME}/schedule", schedule)
+    cluster.ok("DELETE", f"/v1/secrets/{NAME}/schedule")
 
 
 def list_mounts(canaries: Canaries) -> tuple[Path, ...]:
@@ -272,6 +284,7 @@ def test_error_responses_do_not_echo_secret_values(canaries: Canaries) -> None:
 
 @pytest.mark.threat("T-42")
 @pytest.mark.threat("T-45")
+@pytest.mark.threat("T-224")
 def test_audit_log_and_metrics_contain_no_secret_value(canaries: Canaries) -> None:
     """The secret's name appears in the audit log, but must not appear in the metrics."""
     beginnings = {value[:31] for value in canaries.values}
@@ -279,6 +292,9 @@ def test_audit_log_and_metrics_contain_no_secret_value(canaries: Canaries) -> No
     assert page["next"] is None
     audit = repr(page).encode()
     assert NAME.encode() in audit
+    changes = [change for entry in page["entries"] for change in entry.get("changes", ())]
+    hidden = {change["setting"] for change in changes if change["new"] == "removed"}
+    assert hidden == {"health-cmd", "health-url", "on-change-command", "generate"}
     assert [needle for needle in canaries.needles | beginnings if needle in audit] == []
     metrics, node_id = fetch_metrics_with_lagging_node(canaries.cluster)
     (delivered,) = [

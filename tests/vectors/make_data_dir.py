@@ -92,7 +92,7 @@ class StoreFiller:
     def context(self) -> RequestContext:
         """Return a new request context whose caller is the cluster's initial admin."""
         identity = SpiffeId(DOMAIN, Kind.OPERATOR, "ada")
-        ada = Principal(identity, str(identity), Role.ADMIN)
+        ada = Principal(identity, str(identity), Role.ADMIN, address="192.0.2.1")
         return RequestContext(ada, self.entropy.id(), "digest")
 
     async def fill(self) -> None:

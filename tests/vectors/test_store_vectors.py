@@ -14,8 +14,10 @@ from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey, open_root_key
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.audit_chain import AUDIT_KIND
 from strongroom.cluster.store.audit_export import ExportReader
-from strongroom.cluster.store.records.codec import decode, encode
+from strongroom.cluster.store.records.audit import AuditChange
+from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.deliveries import DeliveryRecord
 from strongroom.cluster.store.records.kinds import Kind
 
@@ -64,6 +66,7 @@ def test_saved_incremental_backup_in_backup_format_2_still_decrypts() -> None:
         ("backup_v0_5_0", 5),
         ("backup_v0_7_0", 6),
         ("backup_v0_8_0", 7),
+        ("backup_v0_9_0", 8),
     ],
 )
 def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, store_format: int):
@@ -90,6 +93,7 @@ def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, sto
         "backup_v0_5_0",
         "backup_v0_7_0",
         "backup_v0_8_0",
+        "backup_v0_9_0",
     ],
 )
 def test_saved_records_that_contain_keys_reencode_to_identical_bytes(name: str) -> None:
@@ -107,6 +111,21 @@ def test_saved_records_that_contain_keys_reencode_to_identical_bytes(name: str) 
         assert msgspec.msgpack.decode(written).items() <= msgspec.msgpack.decode(stored).items()
         # The first backups also have fields with default values, which are now left out.
         assert written == stored or name in {"backup_v1", "backup_v2"}, sealed.kind
+
+
+def test_saved_audit_entries_in_store_format_8_keep_their_address_and_changes() -> None:
+    known = json.loads((HERE / "backup_v0_9_0.json").read_text())
+    key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
+    backup = OpenBackup.open(HERE / "backup_v0_9_0_whole.bin", key, HERE / "backup_v0_9_0.bin")
+    (removal,) = (
+        entry
+        for sealed in backup.entries()
+        if sealed.kind == AUDIT_KIND
+        for entry in decode_audit(backup.open_entry(sealed).plaintext).entries
+        if entry.action == "secret.remove"
+    )
+    assert removal.address == "192.0.2.1"
+    assert removal.changes[0] == AuditChange("secret/token", "exists", "yes", "no")
 
 
 def test_saved_audit_exports_in_format_1_still_decrypt(tmp_path: Path) -> None:

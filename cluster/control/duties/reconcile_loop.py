@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.control.rules.rights.record_changes import with_changes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records.kinds import Kind
@@ -124,7 +125,8 @@ class DutyHolder:
         """
         entry = authorize(self.principal, action, resource, self.clock.now(), detail)
         entry = msgspec.structs.replace(entry, request_id=request_id)
-        return self.guarded(Write(tuple(steps), (entry,)))
+        steps = tuple(steps)
+        return self.guarded(Write(steps, (with_changes(entry, steps),)))
 
 
 @dataclass(slots=True)

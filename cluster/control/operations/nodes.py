@@ -40,6 +40,7 @@ from strongroom.cluster.control.rules.exposure import (
 from strongroom.cluster.control.rules.placement.task_history import Ending, history_steps
 from strongroom.cluster.control.rules.recovery.nodes_ahead import drop_report
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
+from strongroom.cluster.control.rules.rights.record_changes import with_changes
 from strongroom.cluster.control.rules.secrets import versions as version_rules
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol import ids
@@ -360,7 +361,8 @@ class Evictions:
             names = " ".join(stored.record.name for stored, _ in unmarked)
             detail = f"operation {operation_id(node_id)}: {names}"
             entry = authorize(principal, Action.SECRET_EXPOSE, resource, now, detail)
-            return Write(tuple(Replace(stored, after) for stored, after in unmarked), (entry,))
+            steps = tuple(Replace(stored, after) for stored, after in unmarked)
+            return Write(steps, (with_changes(entry, steps),))
 
         while any(True for _ in _find_unmarked(store.view, held, name, now_s)):
             await store.update(decide)

@@ -61,7 +61,12 @@ class ServiceCertificates:
         """
 
     async def issue(
-        self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
+        self,
+        node_id: NodeId,
+        service_id: ServiceId,
+        csr: bytes,
+        agent: AgentFacts | None = None,
+        address: str = "",
     ) -> ServiceCertificate:
         """Issue a certificate for a service on a node, and record that in the audit log.
 
@@ -78,7 +83,7 @@ class ServiceCertificates:
         identity = SpiffeId(
             issuing.get_cluster(store.view).trust_domain, IdentityKind.NODE, node_id
         )
-        principal = Principal(identity, str(identity), Role.NODE)
+        principal = Principal(identity, str(identity), Role.NODE, address=address)
         try:
             service, _ = _require_placement(store.view, node_id, service_id, agent)
             task = task_id(service_id, node_id)

@@ -12,9 +12,10 @@ import sys
 import time
 from argparse import Namespace
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TextIO
 
@@ -59,7 +60,7 @@ _ARCHIVES: Columns[api.Archive] = (
     ("WHY", lambda archive: archive.get("why")),
 )
 _VERIFYING: Final = "the manager to verify the audit log"
-_FILTERS: Final = ("caller", "action", "resource", "request_id")
+_FILTERS: Final = ("caller", "action", "resource", "request_id", "since", "until", "refused")
 
 
 def add_commands(parser: arguments.Parser) -> None:
@@ -166,20 +167,26 @@ def _add_filters(verb: arguments.Parser) -> None:
         "--caller",
         metavar="WHO",
         help="only requests by this identity, given in full or by its last parts, such as "
-        "operator/alice; node/NAME also matches deliveries to that node",
+        "operator/alice; node/NAME also matches deliveries to that node, and its renewals",
     )
     verb.add_argument(
         "--action",
         metavar="ACTION",
-        help="only this action, such as secret.rotate; `secret` matches all actions on secrets",
+        help="only this action, such as secret.rotate, or those that begin with a word such as "
+        "`secret`; with --resource secret/NAME, `secret` also matches its hooks and rotations",
     )
     verb.add_argument(
         "--resource",
         metavar="WHAT",
-        help="only this object and its deliveries, such as secret/db; `secret` matches all secrets",
+        help="only the history of this object, such as secret/db, node/n1 or join-token/ID; "
+        "`secret` matches all secrets",
     )
     verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
     verb.add_switch("--refused", help="only refused requests")
+
+
+def _has_filter(args: Namespace) -> bool:
+    return any(getattr(args, name) for name in _FILTERS)
 
 
 def _parse_time(text: str) -> "timedelta | datetime":
@@ -279,26 +286,21 @@ def _tail(args: Namespace) -> None:
         if len(last) >= args.lines:
             break
     _print_legend(args)
-    for entry in reversed(last[: args.lines]):
-        _print_entry(args, entry, names)
+    _print_entries(args, reversed(last[: args.lines]), names)
     while args.follow:
         time.sleep(FOLLOW_S)
         for page in _fetch_pages(args, connection, times, cursor=up_to):
-            for entry in page["entries"]:
-                _print_entry(args, entry, names)
+            _print_entries(args, page["entries"], names)
             up_to = max(up_to, page.get("up_to", 0))
 
 
 def _query(args: Namespace) -> None:
     connection, names = connect(args), _prepare_names(args)
-    number = 0
-    for number, entry in enumerate(_fetch_entries(args, connection), 1):
-        if number == 1:
-            _print_legend(args)
-        _print_entry(args, entry, names)
-        if number == args.limit:
-            break
-    if not number:
+    entries = islice(_fetch_entries(args, connection), args.limit)
+    if (first := next(entries, None)) is not None:
+        _print_legend(args)
+        _print_entries(args, chain([first], entries), names)
+    else:
         advice = "for examples of callers and actions, see `strongroom audit tail`"
         if args.resource and "/" not in args.resource:
             advice = "write an object with its kind, such as secret/NAME or service/NAME"
@@ -314,17 +316,21 @@ def _print_legend(args: Namespace) -> None:
         print_legend()
 
 
-def _print_entry(args: Namespace, entry: api.AuditLogEntry, names: ManagerNames) -> None:
-    if args.format == "json":
-        say(json.dumps(entry))
-    elif args.quiet:
-        say(cell(entry.get("position")))
-    elif is_for_people(args):
-        from strongroom.cluster.features.audit_reports.terminal_lines import print_entry
+def _print_entries(
+    args: Namespace, entries: Iterable[api.AuditLogEntry], names: ManagerNames
+) -> None:
+    if is_for_people(args):
+        from strongroom.cluster.features.audit_reports.terminal_lines import print_entries
 
-        print_entry(with_delivery_names(entry), names)
-    else:
-        say("  ".join(_columns(with_delivery_names(entry))))
+        print_entries(entries, names, folds=not _has_filter(args))
+        return
+    for entry in entries:
+        if args.format == "json":
+            say(json.dumps(entry))
+        elif args.quiet:
+            say(cell(entry.get("position")))
+        else:
+            say("  ".join(_columns(with_delivery_names(entry))))
 
 
 def _columns(entry: api.AuditLogEntry) -> list[str]:
@@ -399,7 +405,7 @@ def _export(args: Namespace) -> None:
         connection = connect(args)
         entries: Iterator[object] = _fetch_entries(args, connection)
     else:
-        if any(getattr(args, name) for name in (*_FILTERS, "since", "until", "refused")):
+        if _has_filter(args):
             raise errors.InvalidRequest(
                 "--archive exports a whole file; run it again without filters"
             )

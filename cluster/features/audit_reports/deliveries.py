@@ -1,4 +1,4 @@
-"""Resolves the ids in the audit entries of deliveries to names.
+"""Resolves the ids in the audit entries of deliveries and nodes to names.
 
 A delivery's entry has the ids of the node and of the secrets and configs that were sent. Since
 store format 3, it has their names too. For an older entry, the names are looked up in the store. A
@@ -14,7 +14,7 @@ from functools import cache
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.protocol.api.audit import AuditDelivery
 from strongroom.cluster.protocol.errors import IntegrityError
-from strongroom.cluster.protocol.ids import SecretId
+from strongroom.cluster.protocol.ids import SecretId, is_id
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
@@ -62,6 +62,16 @@ class DeliveryNames:
             return Delivery(entry.node, entry.delivered, keys)
         resources = tuple(self._resource(key.partition("/")[0]) for key in keys)
         return Delivery(self._node(entry.caller.rpartition("/")[2]), resources, keys)
+
+    def node_of(self, entry: AuditEntry) -> str:
+        """Return the name of the node that an entry's caller or resource has by id, or ""."""
+        for text in (entry.caller, entry.resource):
+            kind, _, node_id = text.rpartition("/")
+            if kind.rpartition("/")[2] == Kind.NODE and is_id(node_id):
+                changed = (change.object.partition("/") for change in entry.changes)
+                own = next((name for of, _, name in changed if of == Kind.NODE), "")
+                return own or self._node(node_id)
+        return ""
 
     def _find_node(self, node_id: str) -> str:
         if (stored := self._view.nodes.get(node_id)) is not None:

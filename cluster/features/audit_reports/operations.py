@@ -29,14 +29,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.secrets.value_marks import compared_names
-from strongroom.cluster.control.rules.services.attachments import described_resources
-from strongroom.cluster.features.audit_reports import former_authorities
+from strongroom.cluster.features.audit_reports import former_authorities, subjects
 from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
 from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
@@ -58,6 +58,8 @@ from strongroom.cluster.store.view import AUDIT
 RESOURCE: Final = Resource("audit")
 SCAN_RECORDS: Final = 2_000
 """The maximum number of audit records per request. Clients continue with `cursor`."""
+PAGE_CHANGE_BYTES: Final = 2 * 1024 * 1024
+"""A page ends once its entries' changes have this size, because clients refuse a huge response."""
 AUDIT_INTERVAL_S: Final = 600.0
 """The minimum time between audit entries for the same query by the same caller.
 
@@ -96,18 +98,20 @@ class AuditFilter:
     caller: str = ""
     """The caller's identity to match, in full or as a suffix such as `operator/alice`.
 
-    `node/NAME` also matches deliveries of secrets to that node.
+    `node/NAME` also matches deliveries to that node, and its renewals of certificates.
     """
     action: str = ""
     """The action to match, such as `secret.rotate`, or a prefix such as `secret`.
 
-    The prefix `config` also matches deliveries of configs to nodes.
+    The prefix `config` also matches deliveries of configs to nodes. If the prefix is the kind of
+    the object in `resource`, it matches every action on that object, such as `hook.use`.
     """
     resource: str = ""
     """The resource to match, such as `secret/db`, or a resource type such as `secret`.
 
     Entries that involve the resource indirectly match too. For a secret, these are:
 
+    - any entry that changed the secret, such as an automatic retirement;
     - deliveries of the secret to a node;
     - comparisons of the secret with a given value;
     - service changes that add or remove the secret.
@@ -121,21 +125,25 @@ class AuditFilter:
             if text and _TERM.fullmatch(text) is None:
                 raise InvalidRequest(f"{name} takes up to 200 letters, digits and . _ : / @ [ ] -")
 
-    def matches(self, entry: AuditEntry, delivery: Delivery | None = None) -> bool:
+    def matches(self, entry: AuditEntry, delivery: Delivery | None = None, node: str = "") -> bool:
         """Return whether an audit entry passes the filter.
 
         If `entry` records that secrets or configs were sent to a node, `delivery` must describe
-        them.
+        them. `node` is the name of the node that any other entry has by id.
         """
         callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
         if delivery is not None:
             callers.append(f"node/{delivery.node}")
             actions += (f"{resource.partition('/')[0]}.issue" for resource in delivery.resources)
             resources += delivery.resources
-        elif entry.action == Action.SECRET_COMPARE and entry.allowed:
-            resources += (f"secret/{name}" for name in compared_names(entry.detail))
-        elif self.resource:
-            resources += described_resources(entry)
+        elif node:
+            callers += [f"node/{node}"] if "/node/" in f"/{entry.caller}" else []
+            resources += [f"node/{node}"] if entry.resource.startswith("node/") else []
+        if self.resource:
+            resources += subjects.list_changed_objects(entry)
+            if delivery is None and self.resource in resources:
+                actions.append(self.resource.partition("/")[0])
+            resources += subjects.list_involved_objects(entry)
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)
@@ -206,12 +214,15 @@ class AuditQuery:
         places = self._list_places(newest=newest, cursor=cursor)
         names = DeliveryNames(self._requests.store.view)
         at: int | None = None
+        change_bytes = 0
         for run in _split_into_runs(places):
             records = await self._index.read(run)
             for placed in reversed(records) if newest else records:
-                entries += _matching_entries(placed, wanted, names, newest=newest)
+                for entry in _matching_entries(placed, wanted, names, newest=newest):
+                    entries.append(entry)
+                    change_bytes += len(msgspec.json.encode(entry.get("changes")))
                 at = placed.position
-                if len(entries) >= min(limit, MAX_ENTRIES):
+                if len(entries) >= min(limit, MAX_ENTRIES) or change_bytes >= PAGE_CHANGE_BYTES:
                     return _page_response(entries, at, up_to)
         return _page_response(entries, at if len(places) == SCAN_RECORDS else None, up_to)
 
@@ -306,13 +317,13 @@ def _matching_entries(
     matching: list[api.AuditLogEntry] = []
     for entry in placed.record.entries:
         delivery = names.delivery_of(entry)
-        if wanted.matches(entry, delivery):
-            matching.append(_entry_response(placed.record, entry, delivery, placed.position))
+        if wanted.matches(entry, delivery, "" if delivery else names.node_of(entry)):
+            matching.append(_entry_response(placed.record, entry, names, placed.position))
     return matching[::-1] if newest else matching
 
 
 def _entry_response(
-    record: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
+    record: AuditRecord, entry: AuditEntry, names: DeliveryNames, position: int | None = None
 ) -> api.AuditLogEntry:
     """Convert an audit entry to the API's format.
 
@@ -331,8 +342,22 @@ def _entry_response(
         "chain": record.stream,
         "link": record.sequence,
     }
-    if delivery is not None:
+    if (delivery := names.delivery_of(entry)) is not None:
         response["delivery"] = delivery.to_response()
+    elif node := names.node_of(entry):
+        response["node"] = node
+    if entry.address:
+        response["address"] = entry.address
+    if entry.changes:
+        response["changes"] = [
+            {
+                "object": change.object,
+                "setting": change.setting,
+                "old": change.old,
+                "new": change.new,
+            }
+            for change in entry.changes
+        ]
     return response
 
 
@@ -424,7 +449,7 @@ class AuditArchives:
         while batch := await asyncio.to_thread(_read_batch, records):
             for record in batch:
                 for entry in record.entries:
-                    yield _entry_response(record, entry, names.delivery_of(entry))
+                    yield _entry_response(record, entry, names)
 
     async def _find_forgery(self, name: str) -> str:
         """Return why the export file called `name` may be forged, or "" if nothing suggests that.

@@ -1,6 +1,9 @@
 """Prints audit entries and the result of `audit verify` in a readable form for a terminal."""
 
+from collections.abc import Iterable
+
 from strongroom.cluster.client import readable
+from strongroom.cluster.client.audit_entries import describe_changes, fold_routine, with_names
 from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
@@ -14,19 +17,32 @@ def print_legend() -> None:
     write_wrapped(Span(legend, Tone.FAINT))
 
 
-def print_entry(entry: AuditLogEntry, names: ManagerNames) -> None:
-    """Print an audit entry's time, caller, action and resource. Refused requests are marked."""
-    times = entry.get("count", 1)
+def print_entries(entries: Iterable[AuditLogEntry], names: ManagerNames, *, folds: bool) -> None:
+    """Print audit entries. With `folds`, one line replaces each run of routine entries."""
+    for entry in fold_routine(entries) if folds else entries:
+        if isinstance(entry, str):
+            write_wrapped(Span(f"({entry}; to see all, add `--format table`)", Tone.FAINT))
+        else:
+            _print_entry(with_names(entry, names))
+
+
+def _print_entry(entry: AuditLogEntry) -> None:
+    """Print who did what, and from where, followed by the changes. Refusals are marked."""
+    times, address = entry.get("count", 1), entry.get("address")
+    is_address_shown = not address or entry["caller"].endswith(f"@{address}")
     write_wrapped(
         Span("" if entry.get("allowed") is True else "REFUSED", Tone.BAD),
-        names.insert_names(readable.who(entry.get("caller"))),
+        entry["caller"],
         Span(cell(entry.get("action")), Tone.STRONG),
         cell(entry.get("resource")),
         f"{times} times" if times > 1 else "",
+        Span("" if is_address_shown else f"from {address}", Tone.FAINT),
         f"({entry['detail']})" if entry.get("detail") else "",
         first=Span(f"{readable.exact_time(entry['at'])}  ", Tone.FAINT),
         indent="    ",
     )
+    for line in describe_changes(entry):
+        write_wrapped(line, first="    ", indent="      ")
 
 
 def print_verdict(verdict: AuditVerdict, compared: str, names: ManagerNames) -> None:

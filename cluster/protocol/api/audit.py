@@ -30,11 +30,28 @@ class AuditDelivery(TypedDict):
     objects: list[DeliveredObject]
 
 
+class AuditChange(TypedDict):
+    """One changed setting of an object, such as `keep` of `secret/db`.
+
+    A setting has the name of its flag, and values as users type them; null means "not set".
+    docs/reference/formats.md#changes-in-the-audit-log lists the exceptions.
+    """
+
+    object: str
+    setting: str
+    old: str | None
+    new: str | None
+
+
 class AuditLogEntry(TypedDict):
     """One entry in the audit log.
 
     Identical refused requests can share an entry, and `count` says how many there were. `position`
     is the entry's place in the log, or null if the entry was read from an export file.
+
+    Entries that were written in store format 8 or later have `changes` if they changed a setting,
+    and `address` if the request came over the network. `node` is the name of the node whose id is
+    in `caller` or `resource`, unless the entry has a `delivery`.
     """
 
     position: int | None
@@ -49,6 +66,9 @@ class AuditLogEntry(TypedDict):
     chain: str
     link: int
     delivery: NotRequired[AuditDelivery]
+    address: NotRequired[str]
+    changes: NotRequired[list[AuditChange]]
+    node: NotRequired[str]
 
 
 class AuditCheckpoint(TypedDict):

@@ -39,6 +39,16 @@ class RequestRecord(Record, frozen=True, kw_only=True):
     expires_at: float
 
 
+class AuditChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One changed setting of an object. `control.rules.rights.record_changes` finds them."""
+
+    object: str
+    """The object's kind and name, such as `secret/db`."""
+    setting: str
+    old: str | None
+    new: str | None
+
+
 class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Who requested what, and whether it was allowed. Never contains a secret value."""
 
@@ -69,6 +79,13 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `delivered` and `node` are written only from store format 3 on. An older release would drop
     these unknown fields, and so compute a wrong digest for the audit record.
     """
+    address: str = ""
+    """The IP address of the request's connection. Added in store format 8.
+
+    Empty for the admin socket, and for what a manager does by itself.
+    """
+    changes: tuple[AuditChange, ...] = ()
+    """What the action changed. Added in store format 8; `audit_limits` may shorten the list."""
     writes: tuple[tuple[bytes, int], ...] = ()
     """The engine key and generation (write counter) of each record that the action changed.
 

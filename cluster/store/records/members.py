@@ -345,6 +345,11 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     created_at: float
     created_by: str
 
+    @property
+    def ttl_s(self) -> float:
+        """The lifetime with which the token was created."""
+        return round(self.expires_at - self.created_at, 3)
+
 
 class ReservedName(msgspec.Struct, frozen=True):
     """Reserves a removed service's name for the operators who had access to the service."""

@@ -41,6 +41,7 @@ ELSEWHERE: Final = {
         "strongroom",
     ): "tests/processes/e2e/test_lost_quorum.py",
     ("managers#most-managers-have-new-addresses", ""): "tests/systems/year/test_year.py",
+    ("audit#investigate-a-node", ""): "tests/slow/simulated/test_audit_investigation.py",
     ("audit", "strongroom audit archives"): "tests/slow/simulated/test_audit_trim.py",
     ("audit", "strongroom audit export old.jsonl"): "tests/slow/simulated/test_audit_trim.py",
     (

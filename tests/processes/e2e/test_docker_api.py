@@ -112,6 +112,8 @@ def test_docker_api_changes_are_audited_like_native_api_changes(cluster, red):
         entry["action"] for entry in entries if "audited" in str(entry) and "red" in entry["caller"]
     }
     assert actions == {"service.update", "service.rollback", "service.remove"}
+    label = {"object": "service/audited", "setting": "label", "old": None, "new": "a=b"}
+    assert [e["address"] for e in entries if label in e.get("changes", ())] == ["127.0.0.1"]
 
 
 @pytest.mark.parametrize(("kind", "uid"), [("Secret", 24_405), ("Config", 24_406)])

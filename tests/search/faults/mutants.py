@@ -84,7 +84,8 @@ MUTANTS: Final = (
             (
                 "cluster/dispatcher/sessions.py",
                 (
-                    "            await self.parts.receipts.ensure(self.node_id, assignments)\n"
+                    "            await self.parts.receipts.ensure("
+                    "self.node_id, assignments, self.address)\n"
                     "            async with self._ack_lock:\n"
                 ),
                 "            async with self._ack_lock:\n",
@@ -94,7 +95,8 @@ MUTANTS: Final = (
                 ("            if await self._send_decided(number):\n                return\n"),
                 (
                     "            await self._send_decided(number)\n"
-                    "            await self.parts.receipts.ensure(self.node_id, assignments)\n"
+                    "            await self.parts.receipts.ensure("
+                    "self.node_id, assignments, self.address)\n"
                     "            return\n"
                 ),
             ),

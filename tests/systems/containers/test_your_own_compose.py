@@ -544,7 +544,7 @@ def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
 
     commands = read_page_commands("upgrade#upgrade-the-small-cluster")
     run_successfully("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
-    assert json.loads(run_strongroom("status --format json"))["format"] == 7
+    assert json.loads(run_strongroom("status --format json"))["format"] == 8
     assert run_successfully("docker exec kept cat /files/old") == "old"
     run_successfully("printf new | strongroom secret rotate old")
     assert run_successfully("docker exec kept cat /files/old") == "new"

@@ -1,9 +1,12 @@
 """Tests how refused requests are merged, rate-limited and written to the audit log."""
 
 import asyncio
+import dataclasses
 from datetime import timedelta
+from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
 from strongroom.cluster.control.refusals import (
     ENTRIES_PER_MINUTE,
@@ -119,3 +122,32 @@ async def read_audit(lab: ControlLab) -> list[AuditEntry]:
         verify_chain(links)
         entries += [entry for link in links for entry in link.entries]
     return entries
+
+
+@pytest.mark.threat("T-226")
+@pytest.mark.control("T-226", without="cluster/control/refusals.py::Refusals")
+def test_merged_refusals_have_an_address_only_if_all_came_from_it(clock: ManualClock) -> None:
+    def merge(*addresses: str) -> tuple[int, str]:
+        refusals = Refusals(clock)
+        for address in addresses:
+            refusals.note(replace(build_refusal("a"), address=address))
+        (entry,) = refusals.take()
+        return entry.count, entry.address
+
+    own, other = "192.0.2.1", "192.0.2.2"
+    assert merge(own, own) == (2, own)
+    assert merge(other, own, other) == (3, "")
+    # The control: a merge that only counts would blame the first address for all.
+    with mock.patch(
+        "msgspec.structs.replace", lambda first, count, **_: replace(first, count=count)
+    ):
+        assert merge(other, own, own) == (3, other)
+
+
+async def test_refused_change_is_logged_with_its_address_but_without_changes(lab: ControlLab):
+    await lab.create_secret("db")
+    auditor = dataclasses.replace(AUDITOR, address="192.0.2.1")
+    with pytest.raises(PermissionDenied):
+        await lab.secrets.remove(lab.context(auditor), "db")
+    (entry,) = lab.refusals.take()
+    assert (entry.address, entry.changes) == ("192.0.2.1", ())

@@ -8,7 +8,7 @@ import json
 from collections.abc import Iterable
 from pathlib import Path
 
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3, FORMAT_8
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES
 from tests.harness.documentation.declared_fields import list_fields
@@ -31,8 +31,13 @@ FIELDS = [
     ),
     *list_fields(AuditRecord, "audit"),
 ]
-GATED_BY_THEIR_WRITER = {"audit.entries.node": FORMAT_3, "audit.entries.delivered": FORMAT_3}
-"""Audit entries do not pass `check_writable`: the code that sets such a field checks the format."""
+GATED_BY_THEIR_WRITER = {
+    "audit.entries.node": FORMAT_3,
+    "audit.entries.delivered": FORMAT_3,
+    "audit.entries.address": FORMAT_8,
+    "audit.entries.changes": FORMAT_8,
+}
+"""Audit entries do not pass `check_writable`: the code that writes a field checks the format."""
 
 
 def _is_within(path: str, entries: Iterable[str]) -> bool:
@@ -42,7 +47,8 @@ def _is_within(path: str, entries: Iterable[str]) -> bool:
 def _declared_format(path: str) -> int:
     """Return the first store format in which the record field `path` may be written."""
     numbers = (number for number, entries in INTRODUCED.items() if _is_within(path, entries))
-    return max(numbers, default=GATED_BY_THEIR_WRITER.get(path, FIRST_FORMAT))
+    gated = (number for entry, number in GATED_BY_THEIR_WRITER.items() if _is_within(path, [entry]))
+    return max((FIRST_FORMAT, *numbers, *gated))
 
 
 def test_every_record_field_is_listed_under_the_store_format_that_introduced_it() -> None:

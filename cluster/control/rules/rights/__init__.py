@@ -8,7 +8,9 @@ guard against all three problems.
     closed_projects         who may add objects to a closed project
     reserved_labels         who may set a label that nodes are reserved for
     remaining_reach         what a team can still access after it has lost a grant
-    right_changes           the audit log's description of a change of rights
+    record_changes          what a write changes, for the audit log
+    audited_settings        the fields that the audit log may show
+    right_changes           the text in an audit entry's `detail` for a change of rights
     leftovers               tokens, keys and other access that a removed operator created
     waiting_rights          rights that a restore suspends until an admin admits them
     waiting_rights_format2  how suspended rights are stored in store format 2

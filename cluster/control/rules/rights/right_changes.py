@@ -1,74 +1,66 @@
-"""Describes changes to teams, projects and labels for the audit log. Pure.
+"""Writes the changes to teams, projects and labels as text for an audit entry's `detail`. Pure.
 
-From these descriptions, an auditor can reconstruct who had which right at any time.
+Scripts compare this text, so it stays as released. It is also all that an entry says of rights
+before store format 8. `record_changes` supplies the changes.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
 
-from strongroom.cluster.store.indexes import use_of
-from strongroom.cluster.store.records.kinds import Record
-from strongroom.cluster.store.records.members import NodeRecord, ProjectRecord, TeamRecord
-from strongroom.cluster.store.steps import Create, Remove, Replace, Step
+from strongroom.cluster.protocol.audit_changes import EXISTS
+from strongroom.cluster.store.records.audit import AuditChange
+
+_WHOLLY_DESCRIBED: Final = ("team/", "project/")
+_LABELLED: Final = ("node/", "secret/", "config/", "service/")
 
 
-def describe_changes(steps: Iterable[Step], resource: str) -> str:
-    """Describe how `steps` change access rights, as in `grant env=prod: control -> use`.
+def describe_changes(changes: Iterable[AuditChange], resource: str) -> str:
+    """Describe how `changes` affect access rights, as in `grant env=prod: control -> use`.
 
     Returns "" if nothing changes. `resource` is the object that the audit entry is about. Changes
     to any other team or project are prefixed with that object's name.
     """
     texts = []
-    for step in steps:
-        before: Record | None
-        after: Record | None
-        match step:
-            case Create(record) if isinstance(record, TeamRecord | ProjectRecord):
-                before, after = None, record
-            case Remove(stored) if isinstance(stored.record, TeamRecord | ProjectRecord):
-                record, before, after = stored.record, stored.record, None
-            case Replace(stored, record) if stored.record is not record:
-                before, after = stored.record, record
-            case _:
-                continue
-        if changes := ", ".join(_differences(_settings(before), _settings(after))):
-            name = f"{record.kind.value}/{record.id}"
-            is_other = isinstance(record, TeamRecord | ProjectRecord) and name != resource
-            texts.append(f"{name}: {changes}" if is_other else changes)
+    for name, group in groupby(changes, attrgetter("object")):
+        own = list(group)
+        if name.startswith(_WHOLLY_DESCRIBED):
+            prefix, parts = "" if name == resource else f"{name}: ", _describe_rights(name, own)
+        elif name.startswith(_LABELLED) and own[0].setting != EXISTS:
+            prefix, parts = "", _describe_labels(own)
+        else:
+            continue
+        additions_last = sorted(parts, key=lambda part: part[1] is None)
+        if text := ", ".join(
+            f"{key}: {old or 'none'} -> {new or 'none'}" for key, old, new in additions_last
+        ):
+            texts.append(prefix + text)
     return "; ".join(texts)
 
 
-def _differences(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator[str]:
-    for key in {**before, **after}:
-        if before.get(key) != after.get(key):
-            yield f"{key}: {before.get(key, 'none')} -> {after.get(key, 'none')}"
+def _describe_rights(
+    name: str, changes: Sequence[AuditChange]
+) -> Iterator[tuple[str, str | None, str | None]]:
+    for change in changes:
+        old, new = change.old, change.new
+        if change.setting == EXISTS:
+            continue
+        if name.startswith("project/"):
+            yield change.setting, None if old == "no" else old, None if new == "no" else new
+            continue
+        holder = (old or new or "").rpartition(":")[0]
+        # A group's name is any text, so it is quoted.
+        holder = repr(holder) if change.setting.endswith("group") else holder
+        key = f"{change.setting.replace('-', ' ')} {holder}"
+        yield key, old and old.rpartition(":")[2], new and new.rpartition(":")[2]
 
 
-def _settings(record: Record | None) -> dict[str, str]:
-    match record:
-        case TeamRecord():
-            parts = {
-                "member": record.members,
-                "group": record.groups,
-                "grant": record.grants,
-                "waiting member": record.waiting_members,
-                "waiting group": record.waiting_groups,
-            }
-            return {
-                # A group's name is any text, so it is quoted.
-                f"{what} {repr(name) if what.endswith('group') else name}": str(level)
-                for what, levels in parts.items()
-                for name, level in levels.items()
-            }
-        case ProjectRecord():
-            settings = {
-                "label": record.label,
-                "max-secrets": record.max_secrets,
-                "max-bytes": record.max_bytes,
-                "max-services": record.max_services,
-                "closed": "yes" if record.closed else None,
-            }
-            return {key: str(value) for key, value in settings.items() if value is not None}
-        case _:
-            # A node's labels decide which confined secrets it gets.
-            labels = record.labels if isinstance(record, NodeRecord) else use_of(record)[0]
-            return {f"label {key}": repr(value) for key, value in labels.items()}
+def _describe_labels(
+    changes: Sequence[AuditChange],
+) -> Iterator[tuple[str, str | None, str | None]]:
+    for change in changes:
+        if change.setting == "label":
+            old, new = change.old, change.new
+            key = f"label {(old or new or '').partition('=')[0]}"
+            yield key, old and repr(old.partition("=")[2]), new and repr(new.partition("=")[2])

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Final
 
+from strongroom.cluster.client.audit_entries import describe_changes, fold_routine, with_names
 from strongroom.cluster.client.manager_names import ManagerNames
-from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS
@@ -46,17 +46,24 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
         if response is None:
             cursor = None
             break
-        entries += map(with_delivery_names, response["entries"])
+        entries += response["entries"]
         cursor = response.get("next")
         if entries or cursor is None:
             break
     flags = [word for name, value in wanted for word in _flag(name, value)]
+    rows = entries if wanted or query.get("all") else fold_routine(entries)
     return {
-        "query": {name: query.get(name, "") for name in (*FILTERS, "refused")},
-        "entries": [{**entry, "caller": names.insert_names(entry["caller"])} for entry in entries],
+        "query": {name: query.get(name, "") for name in (*FILTERS, "refused", "all")},
+        "entries": [row if isinstance(row, str) else _make_row(row, names) for row in rows],
+        "cursor": query.get("cursor", ""),
         "next": cursor,
         "line": commands.command("audit", "query", *flags),
     }
+
+
+def _make_row(entry: AuditLogEntry, names: ManagerNames) -> dict[str, object]:
+    named = with_names(entry, names)
+    return {**named, "address": named.get("address", ""), "changes": describe_changes(named)}
 
 
 def _parse_cursor(text: str) -> int | None:

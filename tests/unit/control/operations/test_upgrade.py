@@ -76,13 +76,13 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
             await change
     with pytest.raises(Conflict, match="the rotation of an authority needs the upgrade"):
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
-    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 7, "changed": True}
+    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 8, "changed": True}
     await second.store.barrier()
     assert second.view.format == NEWEST_FORMAT == await load_stored_format(stores)
     require_format(second.view, FORMAT_2, "an account")
     await second.create_secret("other")
     again = await Upgrade(lab.requests).finish(lab.context())
-    assert again == {"format": 7, "changed": False}
+    assert again == {"format": 8, "changed": False}
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
@@ -96,7 +96,7 @@ async def test_existing_features_work_during_an_unfinished_cluster_upgrade(
         require_format(lab.view, FORMAT_3, "a feature of format 3")
     assert await load_stored_format(stores) == FORMAT_2
     await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
-    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 7, "changed": True}
+    assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 8, "changed": True}
     require_format(lab.view, FORMAT_3, "a feature of format 3")
 
 

@@ -216,3 +216,28 @@ def test_hostile_text_is_escaped_on_rollout_cluster_and_audit_pages(page: Browse
         text = page.get(path).text
         assert re.search(r"&lt;(script|img)", text), path
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text), path
+
+
+@pytest.mark.threat("T-227")
+def test_audit_page_shows_address_and_changes_as_text(page: Browser, manager: Canned) -> None:
+    changes = [
+        {"object": "secret/db", "setting": "keep", "old": "1", "new": "7"},
+        {"object": "team/red", "setting": "group", "old": None, "new": "<img>\x1b"},
+    ]
+    entry = {**ENTRY, "allowed": True, "address": "192.0.2.1", "changes": changes}
+    manager.on("GET /v1/audit", (200, {"entries": [entry], "next": None}))
+    text = page.get("/audit").text
+    assert "<small>from 192.0.2.1</small>" in text
+    assert "<small>keep: 1 -&gt; 7</small>" in text
+    assert "team/red group: &#39;&lt;img&gt;" in text
+    assert not re.search("<img>|\x1b", text)
+
+
+def test_audit_page_folds_routine_entries_unless_it_has_a_filter(page: Browser, manager: Canned):
+    alive = {**ENTRY, "caller": "spiffe://t/manager/m1", "action": "cluster.alive", "allowed": True}
+    manager.on("GET /v1/audit", (200, {"entries": [alive, alive, ENTRY], "next": None}))
+    folded = page.get("/audit?cursor=12").text
+    assert "cluster.alive" not in folded
+    assert '2 routine entries of the managers: <a href="?all=true&amp;cursor=12">' in folded
+    for query in ("all=true&cursor=12", "action=cluster"):
+        assert page.get(f"/audit?{query}").text.count("cluster.alive") == 2

@@ -1,0 +1,98 @@
+"""Prepares audit entries for people, on a terminal and on the web page.
+
+The log is exact but hard to read: it has ids and timestamps, and a quarter of its entries are the
+managers' housekeeping. JSON, pipes and exports do not pass through this module.
+"""
+
+import shlex
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Final
+
+from strongroom.cluster.client import readable
+from strongroom.cluster.client.manager_names import ManagerNames
+from strongroom.cluster.client.summaries import with_delivery_names
+from strongroom.cluster.protocol.api.audit import AuditChange, AuditLogEntry
+from strongroom.cluster.protocol.audit_changes import CUT, EXISTS
+from strongroom.cluster.protocol.printable import quote_as_text
+
+_ROUTINE: Final = frozenset(
+    {"cluster.alive", "manager.renew", "placement.change", "record.sweep", "rollout.update"}
+)
+_GOOD_ENDS: Final = frozenset({"finished", "superseded"})
+
+
+def fold_routine(entries: Iterable[AuditLogEntry]) -> Iterator[AuditLogEntry | str]:
+    """Yield `entries`, with a text in place of each run of the managers' routine entries."""
+    for is_routine, run in groupby(entries, _is_routine):
+        if not is_routine:
+            yield from run
+        else:
+            count = sum(1 for _ in run)
+            yield f"{count:,} routine {'entry' if count == 1 else 'entries'} of the managers"
+
+
+def _is_routine(entry: AuditLogEntry) -> bool:
+    """Return whether an entry is housekeeping. A rollout that stops or goes back is not."""
+    if entry["action"] == "rollout.update" and (
+        entry["detail"]
+        or any(change["new"] not in _GOOD_ENDS for change in entry.get("changes", ()))
+    ):
+        return False
+    is_by_manager = readable.who(entry["caller"]).startswith("manager/")
+    return entry["action"] in _ROUTINE and entry["allowed"] is True and is_by_manager
+
+
+def with_names(entry: AuditLogEntry, managers: ManagerNames) -> AuditLogEntry:
+    """Return an entry with names in place of ids, and without a `detail` that repeats changes."""
+    entry = with_delivery_names(entry)
+    caller, resource, detail = readable.who(entry["caller"]), entry["resource"], entry["detail"]
+    if node := entry.get("node"):
+        caller = f"node/{node}" if caller.startswith("node/") else caller
+        resource = f"node/{node}" if resource.startswith("node/") else resource
+    if (changes := entry.get("changes")) and changes[-1]["setting"] != CUT:
+        detail = "; ".join(part for part in detail.split("; ") if " -> " not in part)
+    caller, resource = managers.insert_names(caller), managers.insert_names(resource)
+    return {**entry, "caller": caller, "resource": resource, "detail": detail}
+
+
+def describe_changes(entry: AuditLogEntry) -> list[str]:
+    """Return a line for each object that an entry changed, such as `keep: 1 -> 7`.
+
+    A line begins with its object, unless that is the entry's resource.
+    """
+    lines = []
+    for name, changes in groupby(entry.get("changes", ()), lambda change: change["object"]):
+        text = "; ".join(_describe_settings(list(changes)))
+        lines.append(quote_as_text(text if name in {"", entry["resource"]} else f"{name} {text}"))
+    return lines
+
+
+def _describe_settings(changes: list[AuditChange]) -> Iterator[str]:
+    """Yield a few words for each change of one object."""
+    is_removed = (changes[0]["setting"], changes[0]["new"]) == (EXISTS, "no")
+    has_date = any(change["setting"] == "certificate-expires" for change in changes)
+    for change in changes:
+        setting = change["setting"]
+        old, new = (_format_value(setting, value) for value in (change["old"], change["new"]))
+        if setting == EXISTS:
+            yield "removed" if is_removed else "created"
+        elif setting == CUT:
+            yield f"and {new} more changes, which did not fit into the log"
+        elif setting == "certificate" and has_date:
+            continue  # the date says more than the serial number
+        elif change["old"] is None:
+            yield f"{setting}: {new}"
+        elif is_removed and change["new"] in {None, "removed"}:
+            yield f"{setting} was {old}"
+        else:
+            yield f"{setting}: {old} -> {new}"
+
+
+def _format_value(setting: str, value: str | None) -> str:
+    if value is None:
+        return "none"
+    if setting.endswith("expires"):
+        return readable.exact_time(value)
+    # Quoted, so that a label's value cannot pass for another change.
+    return readable.who(value) if setting == "created-by" else shlex.quote(value)

@@ -1,0 +1,8 @@
+"""The settings in an audit entry's changes that are not named after a flag, and that code reads."""
+
+from typing import Final
+
+EXISTS: Final = "exists"
+"""Changes from "no" to "yes" when the object is created, and back when it is removed."""
+CUT: Final = "cut"
+"""Ends a list that is incomplete. The new value is the number of changes that were left out."""
