@@ -1,8 +1,12 @@
-"""Runs each command of `table.py` twice, and checks the second run's effect on the cluster."""
+"""Runs each command of `table.py` twice, and checks both runs' effects.
+
+The first run must say in the audit log what it changed. The second must do what its row declares.
+"""
 
 import functools
 import re
 
+from tests.harness.repetition.audit_trail import check_entries, read_entries
 from tests.harness.repetition.rows import ActsAgain, Refused, Row
 from tests.harness.repetition.table import CHANGE_NOTHING
 from tools.docs_commands import agent_parsers, leaves, operator_parsers
@@ -33,12 +37,15 @@ def run_scene(site, scene):
 
 
 def _run_twice(site, row):
-    before = site.read_state()
+    line = row.line.format(**site.values)
+    before, earlier_entries = site.read_state(), read_entries(site, line)
     first = site.run(row.line)
     if first.code:
         yield f"the first run fails: {first.stderr}"
         return
     between = site.read_state()
+    entries = read_entries(site, line)
+    yield from check_entries(line, [entries[key] for key in entries if key not in earlier_entries])
     second = site.run(row.line)
     after = site.read_state()
     if (before == between) != row.is_idle:

@@ -1,7 +1,8 @@
 """What each command does when it runs twice in a row. A new command needs an entry here.
 
 Each scenario runs on one cluster, from top to bottom. A `Row` is a command that runs twice, and
-whose second run is checked. A plain command line or a function runs once, as setup.
+whose second run is checked. A plain command line or a function runs once, as setup. The first
+run of a `Row` must say in the audit log what it changed; `audit_trail.py` has the exemptions.
 """
 
 from tests.harness.repetition import steps
