@@ -124,7 +124,7 @@ def _unpack_commit(repository: Path, root: Path) -> None:
 
 
 def _fetch_wheels(root: Path) -> None:
-    only_wheels = ("--require-hashes", "--only-binary=:all:")
+    only_wheels = ("--require-hashes", "--no-deps", "--only-binary=:all:")
     for lock, options in ((_LOCK, only_wheels), (RAFTOS_LOCK, RAFTOS_OPTIONS)):
         _download(root, lock, options)
 

@@ -16,7 +16,7 @@ stamp=$venv/.strongroom-$key
 echo "making $venv" >&2
 .venv/bin/python -m venv --clear --without-pip "$venv"
 .venv/bin/python -m pip --python "$venv" --quiet --disable-pip-version-check \
-    install --require-hashes --no-compile -r "$lock"
+    install --require-hashes --no-deps --no-compile -r "$lock"
 # The packages come from the checkout, their commands too: an editable install would need a build.
 pwd -P >"$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/strongroom.pth"
 # The managers under test are the ones that every other test starts.

@@ -16,7 +16,7 @@ if [[ ! -e $stamp ]]; then
     echo "making $venv" >&2
     .venv/bin/python -m venv --clear --without-pip "$venv"
     .venv/bin/python -m pip --python "$venv" --quiet --disable-pip-version-check \
-        install --require-hashes --only-binary=:all: -r "$lock"
+        install --require-hashes --no-deps --only-binary=:all: -r "$lock"
     touch "$stamp"
 fi
 

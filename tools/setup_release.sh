@@ -40,7 +40,7 @@ install_release() { # its directory
     say "making $venv"
     "$python" -m venv --clear --without-pip "$venv"
     "${pip[@]}" wheel --no-deps --no-build-isolation --wheel-dir "$1/dist" "./$1"
-    "${pip[@]}" --python "$venv" install --no-compile --require-hashes -r "$1/requirements.lock"
+    "${pip[@]}" --python "$venv" install --no-compile --require-hashes --no-deps -r "$1/requirements.lock"
     "${pip[@]}" --python "$venv" install --no-compile --no-deps --no-index "$1"/dist/*.whl
     touch "$venv/.strongroom-$key"
 }

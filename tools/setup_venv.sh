@@ -93,13 +93,15 @@ fi
 rm -f "$venv"/.strongroom-*
 # An offline copy (make lab ARGS=bundle) carries the wheels: nothing is asked of an index then.
 if [[ -d .wheels ]]; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=.wheels; fi
+# The locks are complete. Without --no-deps, Debian 12's pip looks for the newest version of a package that another one
+# requires with an extra, such as pyjwt[crypto], and then fails because that version has no hash.
 if [[ $scope == lab ]]; then
     say "installing the lab's locked dependencies"
     print_lab_pins >"$venv/lab.lock"
-    pip_install --require-hashes -r "$venv/lab.lock"
+    pip_install --require-hashes --no-deps -r "$venv/lab.lock"
 else
     say "installing the locked dependencies"
-    pip_install --require-hashes -r "$lock"
+    pip_install --require-hashes --no-deps -r "$lock"
     # The lab compiles the few modules that it imports. Tests also run them under uids that cannot write bytecode.
     "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true
 fi
