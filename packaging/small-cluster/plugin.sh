@@ -74,7 +74,7 @@ start_stand_in() { # if possible before the agent stops, so that the socket is n
 
 hand_over_socket() { signal_stand_in USR1 responding; } # fails, and ends the stand-in, if an agent still listens
 
-wait_for_agent() { # that is starting: until it has the socket, the stand-in would refuse the user's next container
+wait_for_agent() { # that is starting: until it has the socket, the stand-in would refuse to create a volume
     deadline=$(($(date +%s) + 30))
     while has_stand_in && [ -n "$(container_of agent)" ] && [ "$(date +%s)" -lt "$deadline" ]; do sleep 0.5; done
 }

@@ -100,6 +100,24 @@ def test_container_with_a_secret_volume_cannot_start_while_the_cluster_is_stoppe
     wait_until_stand_in_has_gone()
 
 
+def test_container_waits_for_a_returning_agent_without_delaying_other_projects():
+    agent = find_container("agent", CLUSTER)
+    read = f"{RUN} --rm --name reader {IMAGE} cat /run/secrets/key"
+    with expect_no_retry(), ThreadPoolExecutor() as pool:
+        run_in_cluster_dir("./small-cluster compose stop agent")
+        reader = pool.submit(run_in_cluster_dir, read)
+        # The stand-in serves one request at a time, so a second socket is a request that waits.
+        sockets = f"docker exec {STAND_IN} find /proc/1/fd -lname 'socket:*'"
+        wait_until(lambda: len(run_in_cluster_dir(sockets).split()) > 1, "the mount waits")
+        run_in_cluster_dir("docker volume create new", "docker volume rm new", "docker volume ls")
+        assert not reader.done()
+        run_in_cluster_dir(f"docker start {agent}")
+        assert reader.result() == VALUE
+        wait_until_stand_in_has_gone()
+        released = ("./small-cluster compose stop agent", f"docker start {agent}", read)
+        assert run_in_cluster_dir(*released).endswith(VALUE)
+
+
 def test_stopped_cluster_does_not_slow_down_docker():
     stop_cluster()
     neighbour.assert_undisturbed()
