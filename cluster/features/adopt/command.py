@@ -40,6 +40,7 @@ from strongroom.cluster.features.adopt.next_steps import (
     add_removal,
     explain_override,
     list_steps_after_plan,
+    list_steps_after_reordering,
     list_steps_to_start,
 )
 from strongroom.cluster.features.adopt.originals import (
@@ -249,10 +250,13 @@ class _Run:
         if proven != list(self._before.moves):
             overrides.append(render_override(replace(self._before, moves=tuple(proven))))
         deleted = dict.fromkeys(file for path in removal.deleted for file in (path, path.resolve()))
+        before = self._project.resolve(self._override, ignore_guards=True)
         edited = carry_out(self._project, removal, overrides, proven)
+        after = self._project.resolve(self._override, ignore_guards=True)
         changed = [f"{self._project.display_path(path)} edited" for path in edited]
         changed += [f"{self._project.display_path(path)} deleted" for path in deleted]
         steps = [
+            *list_steps_after_reordering(self._project, before, after),
             self._describe_script_step(),
             "old disk blocks, snapshots and backups may have the values, until you change them",
             *self._list_change_steps(),

@@ -5,7 +5,9 @@ them. So each service gets a *guard*: a mount of an undefined volume at the serv
 directory.
 
 Compose merges mounts by their target, so the mount in the override file replaces the guard. Without
-the override file, compose fails and prints the name of the undefined volume.
+the override file, compose fails and prints the name of the undefined volume. The guard is the
+last item, where the override's mount was before: compose recreates a container if the order of its
+mounts changes.
 """
 
 import json
@@ -54,6 +56,7 @@ def _plan_guards(
     The running time is linear in the number of services.
     """
     sources = {name: _find_sources(service) for name, service in services.items()}
+    token_ends = yaml_text.list_token_ends(text)
     # For each node, the services that an edit of it would reach, by the guard that they need.
     reached: dict[yaml.Node, dict[str | None, set[str]]] = defaultdict(lambda: defaultdict(set))
     for name, nodes in sources.items():
@@ -63,7 +66,7 @@ def _plan_guards(
         service = services.get(name)
         if service is None or name not in reached[service][guard] or guard in _guards_in(service):
             continue
-        for node, edit in _propose_edits(text, service, json.dumps(guard)):
+        for node, edit in _propose_edits(text, service, json.dumps(guard), token_ends):
             if not any(names for other, names in reached[node].items() if other != guard):
                 yield edit
                 for guarded in list(reached[node][guard]):
@@ -87,7 +90,7 @@ def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
 
 
 def _propose_edits(
-    text: str, service: yaml.MappingNode, item: str
+    text: str, service: yaml.MappingNode, item: str, token_ends: Sequence[int]
 ) -> Iterator[tuple[yaml.Node, yaml_text.Edit]]:
     """Yield alternative edits of `text` that add the mount `item` to a service, best first.
 
@@ -96,10 +99,10 @@ def _propose_edits(
     """
     volumes = yaml_text.entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):
-        yield volumes, yaml_text.plan_first_item(text, volumes, item)
+        yield volumes, yaml_text.plan_last_item(text, volumes, item, token_ends)
         if service.start_mark.index < volumes.start_mark.index:
             return  # the list is defined here
-    items = [item, *map(_in_flow_style, yaml_text.items_of(volumes))]
+    items = [*map(_in_flow_style, yaml_text.items_of(volumes)), item]
     yield service, yaml_text.plan_entry(text, service, "volumes", f"[{', '.join(items)}]")
 
 

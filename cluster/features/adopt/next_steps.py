@@ -12,7 +12,7 @@ from typing import Final
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, ClusterFlag
 from strongroom.cluster.client.expiry import WRAPPED_CONTEXT
 from strongroom.cluster.client.output import is_for_people
-from strongroom.cluster.features.adopt.project import Project
+from strongroom.cluster.features.adopt.project import Project, Tree, services_of
 from strongroom.cluster.protocol.printable import printable
 
 _WRAPPED_KEY_FILE: Final = "STRONGROOM_WRAPPED_KEY_FILE"
@@ -85,6 +85,21 @@ def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps
         _in_directory(project, f"{compose} up -d"),
     )
     return steps
+
+
+def list_steps_after_reordering(project: Project, before: Tree, after: Tree) -> list[str]:
+    """Return a step if the project's mounts have a new order in the configuration `after`.
+
+    That can happen if several compose files give one service mounts.
+    """
+    old, new = services_of(before), services_of(after)
+    changed = [name for name in old if old[name].get("volumes") != new[name].get("volumes")]
+    step = (
+        f"the mounts of {', '.join(changed)} have a new order, so the next "
+        f"`{project.command_line()} up -d` recreates those containers; run it at a quiet time, "
+        "while the cluster runs"
+    )
+    return [step] if changed else []
 
 
 def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:

@@ -5,7 +5,8 @@ Editing a node with a YAML anchor also affects its aliases, so the result must b
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -18,6 +19,7 @@ Edit = tuple[int, int, str]
 
 _BEFORE_CONTENT: Final = re.compile(r"(?:[&!]\S*|\s|#.*)*+")
 """Matches the anchor, tag and comments before a YAML node's content."""
+_REST_OF_LINE: Final = re.compile(r"[^\r\n]+")
 _ALIAS: Final = re.compile(r"(?:[\s:]|#.*)*+(\*[\w-]+)")
 
 
@@ -90,6 +92,32 @@ def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
     dash = "- " if isinstance(node, yaml.SequenceNode) else ""
     line_end = "\r\n" if text.endswith("\r\n", 0, line_start) else "\n"
     return start, start, f"{dash}{entry}{line_end}{' ' * (start - line_start)}"
+
+
+def list_token_ends(text: str) -> list[int]:
+    """Return the offset after each YAML token that is visible in `text`, in ascending order."""
+    marks = ((token.start_mark, token.end_mark) for token in yaml.scan(text, yaml.SafeLoader))
+    return sorted(end.index for start, end in marks if end.index > start.index)
+
+
+def plan_last_item(text: str, node: yaml.SequenceNode, item: str, ends: Sequence[int]) -> Edit:
+    """Return an edit that appends `item` to a YAML list.
+
+    `ends` is the result of `list_token_ends`. The nodes cannot tell where the last item ends: a
+    block includes the comments after it, and an alias has the position of its anchor.
+    """
+    before = node.end_mark.index - 1 if node.flow_style else node.end_mark.index
+    end = ends[bisect_right(ends, before) - 1]
+    if node.flow_style:
+        return end, end, {"[": "", ",": " "}.get(text[end - 1], ", ") + item
+    while text[end - 1].isspace():  # a block scalar includes its line breaks
+        end -= 1
+    if rest := _REST_OF_LINE.match(text, end):
+        end = rest.end()
+    start = _content_start(text, node)
+    line_start = text.rfind("\n", 0, start) + 1
+    line_end = "\r\n" if text.endswith("\r\n", 0, line_start) else "\n"
+    return end, end, f"{line_end}{' ' * (start - line_start)}- {item}"
 
 
 def plan_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> Edit:

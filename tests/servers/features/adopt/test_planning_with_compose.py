@@ -11,6 +11,7 @@ from strongroom.cluster.features.adopt.credentials import resolve_project
 from strongroom.cluster.features.adopt.engine import Image
 from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.moves import Adoption, Corrections
+from strongroom.cluster.features.adopt.next_steps import list_steps_after_reordering
 from strongroom.cluster.features.adopt.override import parse_override, render_override
 from strongroom.cluster.features.adopt.places import find_places
 from strongroom.cluster.features.adopt.planning import make_plan
@@ -720,3 +721,22 @@ def test_existing_container_still_gets_its_password_after_another_secret_is_adop
     shop.plan = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
     shop.values["shop-token"] = "of-the-second"
     assert shop.run("web", *shop.services["web"]["entrypoint"]) == "--password|of-the-first|"
+
+
+@pytest.mark.parametrize("has_second_file", [False, True])
+def test_removal_keeps_the_order_of_mounts_or_says_that_up_recreates_the_container(
+    tmp_path, has_second_file
+):
+    web = "services:\n  web:\n    volumes:\n      - ./{0}:/{0}\n"
+    files = {"compose.yaml": f"{web.format('a')}    image: app\n    environment: [API_TOKEN=q7Vd8]"}
+    if has_second_file:
+        files["compose.override.yaml"] = web.format("b")
+    shop = AdoptedProject(tmp_path, files)
+    before = shop.project.resolve(shop.override)
+    shop.remove_originals()
+    after = shop.project.resolve(shop.override)
+    steps = list_steps_after_reordering(shop.project, before, after)
+    assert (services_of(before) != services_of(after)) == has_second_file
+    assert ["the mounts of web have a new order" in step for step in steps] == (
+        [True] if has_second_file else []
+    )

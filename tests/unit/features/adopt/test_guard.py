@@ -1,9 +1,8 @@
-"""`add_guards` edits a Compose file so that it cannot start without its override file. The cost of
-that edit must grow linearly with the number of services.
-"""
+"""`add_guards` edits a Compose file so that it cannot start without its override file."""
 
 import cProfile
 import pstats
+import re
 
 import pytest
 
@@ -24,3 +23,27 @@ def test_cost_of_editing_a_compose_file_grows_linearly_with_its_number_of_servic
         return pstats.Stats(profile).total_calls
 
     assert count_calls(40) < 4.4 * count_calls(10)
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    "volumes",
+    [
+        " [«GUARD»]",
+        " [a:/a«, GUARD» ]  # one",
+        " [a:/a,« GUARD»]",
+        " [\n      a:/a«, GUARD»  # one\n    ]",
+        " [*mount«, GUARD»]",
+        "\n      - a:/a  # one«\n      - GUARD»\n      # two\n\n    image: app",
+        "\n    - a:/a\n    - *mount«\n    - GUARD»\n    image: app",
+        " &own\n      - type: bind\n        target: /a«\n      - GUARD»\n",
+        "\n      - >-\n        a:/a«\n      - GUARD»\n\n    image: app\n",
+        "\n      - 'a:/a'«\n      - GUARD»",
+    ],
+)
+def test_guard_becomes_the_last_mount_and_changes_no_other_byte(volumes, line_end):
+    """The text between « and » is what gets added."""
+    text = f"x-mount: &mount b:/b\nservices:\n  web:\n    volumes:{volumes}"
+    text = text.replace("\n", line_end).replace("GUARD", f'"{GUARD_VOLUME}:/run/secrets"')
+    guarded = add_guards(re.sub(r"(?s)«.*»", "", text), [Move("web", "web", "/run/secrets")])
+    assert guarded == re.sub(r"[«»]", "", text)
