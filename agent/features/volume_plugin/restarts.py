@@ -45,6 +45,8 @@ class _Retry(NamedTuple):
     reason: str
     pause_s: float = 0.0
     due_s: float = 0.0
+    is_for_new_change: bool = False
+    """Whether the files have changed again since the failure, so that a rollout must wait."""
 
 
 class Restarts:
@@ -88,7 +90,9 @@ class Restarts:
 
     def add(self, name: str, runs: Collection[Run]) -> None:
         """Schedule a restart of the containers in `runs`, because volume `name` has changed."""
-        self._retries.pop(name, None)
+        if name in self._retries:
+            # The failure stays reported, or the managers would revoke the password still in use.
+            self._retries[name] = _Retry(self._retries[name].reason, is_for_new_change=True)
         self._set_owed(name, self.get_owed(name).union(runs))
         self.start_due()
 
@@ -106,8 +110,9 @@ class Restarts:
         self._set_owed(name, self.get_owed(name).intersection(runs))
 
     def is_under_way(self, name: str) -> bool:
-        """Return whether a volume's containers are being restarted, and no attempt has failed."""
-        return name in self._tasks and name not in self._retries
+        """Return whether the first attempt to restart a volume's containers after a change runs."""
+        retry = self._retries.get(name)
+        return name in self._tasks and (retry is None or retry.is_for_new_change)
 
     def explain_failure(self, name: str) -> str:
         """Return a message about the containers of volume `name` that failed to restart.

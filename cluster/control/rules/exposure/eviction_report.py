@@ -148,7 +148,7 @@ def _replaced_versions(
         if revocations := [entry for entry in owed if entry.version == number]:
             for revocation in revocations:
                 state = revocation_rules.state_of(view, secret, revocation, now_s)
-                reason = describe_revocation(secret, revocation, state)
+                reason = describe_revocation(view, secret, revocation, state)
                 outcome = ROTATING if state in _AUTOMATIC else MUST_ROTATE
                 yield number, outcome, f"version {number} must still be revoked: {reason}"
         elif version is None or version.state is not VersionState.ACTIVE or version.revoked:

@@ -9,7 +9,7 @@ has ended. `secrets.last_good` reads these marks.
 import msgspec
 
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts, affects
-from strongroom.cluster.control.rules.secrets.version_uptake import reports_failure
+from strongroom.cluster.control.rules.secrets.version_uptake import owes_restart, reports_failure
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.services import task_id
@@ -52,6 +52,8 @@ def _owes_proof(rollout: RolloutRecord, target: RolloutTarget, facts: Facts) -> 
         return False
     if (status := facts.status.get(task.id)) is None:
         return is_marked
+    if owes_restart(status):
+        return True
     if is_open and target.state is not TargetState.DONE:
         return is_marked or reports_failure(status)
     spec = facts.spec_of(task)

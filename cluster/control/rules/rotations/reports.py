@@ -13,7 +13,7 @@ from strongroom.cluster.control.rules.findings import about, fix, unhealthy, wea
 from strongroom.cluster.control.rules.recovery.restored import explain_automatic_wait
 from strongroom.cluster.control.rules.rotations import revocations, rotation
 from strongroom.cluster.control.rules.rotations.schedules import waits_for_node
-from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import rotations as api
 from strongroom.cluster.protocol.api.status import Finding
@@ -109,7 +109,7 @@ def _list_other_passwords(secret: SecretRecord) -> list[str]:
 
 
 def describe_revocation(
-    secret: SecretRecord, owed: OwedRevocation, state: revocations.RevocationState
+    view: View, secret: SecretRecord, owed: OwedRevocation, state: revocations.RevocationState
 ) -> str:
     """Return why a revocation is not done yet, and what to do about it."""
     match state:
@@ -126,6 +126,11 @@ def describe_revocation(
             )
         case revocations.RevocationState.WAITING:
             reason = "it waits for the rotation or rollout that is under way"
+        case revocations.RevocationState.NEEDS_PROGRAM if last_good.awaits_restart(view, secret):
+            reason = (
+                f"a container was not restarted, and still uses version {owed.version}; hook "
+                f"{owed.hook} is called once that container has restarted or stopped"
+            )
         case revocations.RevocationState.NEEDS_PROGRAM:
             reason = (
                 f"a restarted program or its check has failed, and version {owed.version} is the "
@@ -230,7 +235,7 @@ def _revocation_findings(view: View, secret: SecretRecord, now_s: float) -> Iter
         if not (is_own and state in _ORDINARY):
             why = (
                 f"version {owed.version} of secret {secret.name} must still be revoked: "
-                f"{describe_revocation(secret, owed, state)}"
+                f"{describe_revocation(view, secret, owed, state)}"
             )
             step = ""
             if state is revocations.RevocationState.NEEDS_PROGRAM:
@@ -281,7 +286,7 @@ def _revocation_response(
         "state": state.value,
         "attempts": owed.attempts,
         "due_at": iso_time(due_at),
-        "reason": describe_revocation(secret, owed, state),
+        "reason": describe_revocation(view, secret, owed, state),
     }
 
 

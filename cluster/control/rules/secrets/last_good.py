@@ -7,7 +7,8 @@ primary" is not enough, because after the second try that is a failed version to
 Each rollout therefore inherits the last good version from the one before it, as `before_version`.
 Its targets record which tasks have yet to be seen working (`RolloutTarget.before`, kept up to date
 by `rollouts.proofs`). Only the failures of those tasks count against the primary version: a crash
-next month has another cause.
+next month has another cause. A container that could not be restarted counts as failing too,
+because it still uses the old value.
 
 Retention, revocations, rollbacks and all advice ask `find_last_good`. Source:
 docs/design/rotation.md#the-last-good-version.
@@ -17,7 +18,11 @@ from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
-from strongroom.cluster.control.rules.secrets.version_uptake import has_failed, reports_failure
+from strongroom.cluster.control.rules.secrets.version_uptake import (
+    has_failed,
+    owes_restart,
+    reports_failure,
+)
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.store.indexes import is_holding
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
@@ -58,6 +63,21 @@ def find_protected(view: View, secret: SecretRecord) -> VersionNumber | None:
     """Return the last good version if a program's failure protects it, or else None."""
     good = find_last_good(view, secret)
     return good.number if good.is_protected else None
+
+
+def awaits_restart(view: View, secret: SecretRecord) -> bool:
+    """Return whether the last good version is protected only for containers that need a restart."""
+    if (rollout := find_last_good(view, secret).failed) is None:
+        return False
+    statuses = (
+        view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
+        for target in rollout.targets
+        if _fails(view, rollout, target)
+    )
+    return all(
+        status is not None and owes_restart(status.record) and not reports_failure(status.record)
+        for status in statuses
+    )
 
 
 def choose_for_plain_rollback(view: View, secret: SecretRecord) -> VersionNumber | None:
@@ -117,7 +137,7 @@ def _fails(view: View, rollout: RolloutRecord, target: RolloutTarget) -> bool:
     status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
     if status is None or all(file.secret_id != rollout.secret_id for file in status.record.mounted):
         return target.before is not None  # a node that is away or has rebooted disproves nothing
-    return reports_failure(status.record)
+    return reports_failure(status.record) or owes_restart(status.record)
 
 
 def _is_fit(secret: SecretRecord, number: int) -> bool:

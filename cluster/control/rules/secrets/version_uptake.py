@@ -57,6 +57,11 @@ def reports_failure(status: TaskStatusRecord) -> bool:
     return status.healthy is False or notices.RESTART_FAILED in parts or notices.NOT_RUN in parts
 
 
+def owes_restart(status: TaskStatusRecord) -> bool:
+    """Return whether a container runs with a task's old files, because its restart has failed."""
+    return notices.NOT_RESTARTED in notices.parts_of(status.on_change_error)
+
+
 def is_routine(secret: SecretRecord, changed_at: float) -> bool:
     """Return whether the secret's last change of version was a routine rotation.
 

@@ -194,6 +194,18 @@ async def test_failed_container_restart_is_retried_with_backoff(node) -> None:
     assert node.restarted == ["b", "c", "a"]
 
 
+async def test_failed_restart_stays_reported_while_a_further_change_tries_again(node) -> None:
+    """The managers would revoke the container's password as soon as the report had a gap."""
+    node.on_restart = refuse_a
+    async with node.run_agent():
+        await node.change_files()
+        node.containers.notify([VOLUME])
+        assert node.get_notices() == {NOT_RESTARTED, RESTARTING}
+        await node.wait(1)
+        assert RESTARTING not in node.get_notices()
+        assert node.owes_restart()
+
+
 async def test_agent_at_startup_restarts_only_containers_that_still_use_outdated_secrets(node):
     async with node.run_agent():
         node.containers.notify([VOLUME])  # and it stops before its first request

@@ -121,6 +121,29 @@ async def test_old_password_stays_valid_until_a_crashed_application_runs_again(r
     assert rotating.findings() == []
 
 
+@pytest.mark.threat("T-198")
+@pytest.mark.parametrize("canary", [0, 1])
+async def test_old_password_stays_valid_until_its_container_has_restarted(rotating, canary):
+    await update_service(rotating, update=UpdateDraft(canary=canary))
+    for _ in range(2):
+        await rotate(rotating, f"{RESTARTING}; {NOT_RESTARTED}")
+        await report(rotating, NOT_RESTARTED, after_s=3600)
+        assert rotating.party.accepted == {b"first", rotating.value()}
+    assert {stored.record.state for stored in rotating.control.view.rollouts.values()} == {
+        "finished"
+    }
+    (owed,) = rotating.inspect_rotation()["revocations"]
+    assert "once that container has restarted or stopped" in owed["reason"]
+    await report(rotating, "")
+    assert is_revoked(rotating)
+    assert rotating.findings() == []
+
+
+async def test_urgent_rotation_does_not_wait_for_a_container_that_was_not_restarted(rotating):
+    await rotate(rotating, NOT_RESTARTED, overlap_s=0.0)
+    assert is_revoked(rotating)
+
+
 @pytest.mark.parametrize("canary", [0, 1])
 async def test_crashed_program_does_not_block_the_next_rotation(rotating, canary):
     await update_service(rotating, update=UpdateDraft(canary=canary))
