@@ -36,7 +36,7 @@ part-releases: test-tools ## The programs of the older releases beside today's
 part-containers: ## The lab, a user's compose file, the small cluster's year and `compose adopt`, in Docker 20.10
 	@$(MAKE) test-containers ARGS="tests/systems/containers $(ARGS)"
 
-ON_BOTH_ENGINES := $(patsubst %,tests/systems/containers/test_%.py,sidecars host_agent_leaves good_guest uninstall)
+ON_BOTH_ENGINES := $(patsubst %,tests/systems/containers/test_%.py,sidecars host_agent_leaves good_guest uninstall two_agents everyday_docker)
 
 part-new-docker: ## What needs Docker 26 or later
 	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="tests/systems/new_docker $(ON_BOTH_ENGINES) $(ARGS)"

@@ -211,7 +211,7 @@ remove_images() {
 explain_what_stays() {
     say "uninstalled. These stay:"
     echo "  your backups, exports and key files, and this checkout with its settings"
-    ! has_stand_in || echo "  the container $stand_in. Do not remove it, or Docker waits for the agent; it ends when Docker stops"
+    ! has_stand_in || echo "  the container $stand_in. Docker would wait for the agent without it, so remove it only when another installation tells you to; it ends when Docker stops"
     unused=$(list_images)
     [ -z "$unused" ] || echo "  its image. Only after Docker's next start, run \`docker image rm $unused\`"
     print_item "images that the lab or other containers need" "$(for image in strongroom-bootstrap strongroom-manager strongroom-agent; do

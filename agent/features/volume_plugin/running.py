@@ -6,7 +6,6 @@ service:NAME` has no pid namespace of its own, so the oldest process in its cgro
 proc_pid_status(5), cgroups(7).
 """
 
-import re
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,14 +15,8 @@ from typing import Final, NamedTuple
 from strongroom.agent.host import linux
 from strongroom.agent.host.processes import read_handled, read_start_time, read_status
 from strongroom.cluster.host.system_calls import open_pidfd
+from strongroom.cluster.host.volume_owner import CONTAINER_ID, is_inherited
 
-_CONTAINER_ID: Final = re.compile(rb"[0-9a-f]{64}")
-"""Matches a container's id in the name of its cgroup."""
-_ENGINE_PLACE: Final = re.compile(r"/safe-mount[0-9]+$|/[0-9a-f]{64}/merged/")
-"""Matches the host paths of Docker's own temporary mounts of a volume.
-
-Docker creates such mounts for `docker cp`, and for the mount option `subpath`.
-"""
 _RUNTIME: Final = ["runc:[2:INIT]"]
 """The process name of runc, the container runtime, before it executes a container's program.
 
@@ -86,7 +79,9 @@ def containers_with(device: int, path: Path) -> Iterator[Container]:
             if read_start_time(directory) != process.started:
                 continue  # its pid was reused
             mounts = tuple(
-                mount for mount in linux.mount_table(directory) if not _is_inherited(mount, path)
+                mount
+                for mount in linux.mount_table(directory)
+                if not is_inherited(mount.mount_point, path)
             )
             if any(mount.device == device for mount in mounts):
                 status = read_status(directory)
@@ -114,22 +109,12 @@ def is_same_namespace(kind: str, pid: int, other_pid: int) -> bool:
         return False
 
 
-def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
-    """Return whether a container sees a volume only by accident, through a parent directory.
-
-    For example, a container with `-v /:/hostfs` inherits every mount of the host. `mount` is an
-    entry in the container's mount table, and `volume` is the volume's path on the host.
-    """
-    place = mount.mount_point
-    return place.endswith(f"/{volume.name}") or _ENGINE_PLACE.search(place) is not None
-
-
 def _list_first_processes() -> list[_Process]:
     """Return the main process of each container and pid 1 of each pid namespace, oldest first."""
     processes = []
     for directory in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, LookupError):
-            named = _CONTAINER_ID.search((directory / "cgroup").read_bytes())
+            named = CONTAINER_ID.search((directory / "cgroup").read_bytes())
             container_id = named[0].decode() if named else ""
             is_init = read_status(directory)["NSpid"][1:][-1:] == ["1"]
             if container_id or is_init:

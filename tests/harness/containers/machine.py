@@ -84,7 +84,7 @@ class DockerHost:
         self.remove()
         self.create_cluster()
 
-    def create_cluster(self) -> None:
+    def create_cluster(self, *, starts_agent: bool = True) -> None:
         """Start a new manager and agent, without touching the Docker daemon."""
         self.directory.mkdir()
         self.start_manager()
@@ -93,7 +93,8 @@ class DockerHost:
             "strongroom token create --role worker --output /run/token\n"
             f"strongroom-agent join --manager 127.0.0.1:7444 --name {NODE} --token-file /run/token"
         )
-        self.start_agent()
+        if starts_agent:
+            self.start_agent()
 
     def remove(self) -> None:
         """Remove all containers and volumes, the cluster and its files.

@@ -4,6 +4,7 @@ Its log shows whether maintenance of the small cluster disturbs an application.
 """
 
 import os
+import re
 import shlex
 import time
 from collections.abc import Callable, Iterator
@@ -16,14 +17,20 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     SMALL_CLUSTER,
+    read_section_commands,
     run_on_host,
     run_successfully,
     wait_until,
 )
+from tests.harness.documentation.how_to_pages import PAGES
+from tests.harness.documentation.pages import read_section
 
 DIRECTORY = HERE / "shop"
 LOG = HERE / "logins/log"
 FIRST_PASSWORD = "first-password"
+PASSWORD = "shop-postgres-password"
+"""The name of the secret with the database's password."""
+ROTATE = f"strongroom secret rotate {PASSWORD} --generate"
 WEB, DB = "shop-web-1", "shop-db-1"
 WAYS = {"variable", "file"}
 # The variable has the password of the client's start, and the file the one that is mounted now.
@@ -68,6 +75,12 @@ class Login(NamedTuple):
     status: str
     result: str
     """The database's name, or the error."""
+
+
+def read_hook_description() -> str:
+    """Return the manual's TOML file for the hook of the shop's database."""
+    (text,) = re.findall(r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks"))
+    return text
 
 
 def _read_logins() -> list[Login]:
@@ -125,6 +138,28 @@ class Shop:
         except AssertionError as error:
             error.add_note(f"{_read_logins()[-4:]}\n{run_on_host('docker ps -a').stdout}")
             raise
+
+    def assert_refused_by_database(self, password: str, user: str = "shop") -> None:
+        self.write("old", password)
+        log_in = f"docker exec -i {WEB} sh -c 'PGPASSWORD=$(cat) psql -wl -h db -U {user}'"
+        assert "password authentication failed" in self.refused(f"{log_in} <~/shop/old")
+
+    def install_hook(self) -> None:
+        """Set up the database's hook as the manual says, which also replaces the first password."""
+        self.write("shop.toml", read_hook_description())
+        commands = read_section_commands("small-cluster#hooks")
+        assert "a login with it succeeded" in self.type(*commands)
+        self.wait_for_logins()
+        self.assert_refused_by_database(FIRST_PASSWORD)
+
+    def rotate_by_hook(self, command: str = ROTATE) -> None:
+        """Rotate the database's password with `command`. Check that the client can still log in,
+        and that the database refuses the old password.
+        """
+        old = self.read(PASSWORD)
+        assert "only once" not in self.type(command)
+        self.wait_for_logins()
+        self.assert_refused_by_database(old)
 
     def measure_recovery(self, event: Callable[[], object]) -> float:
         """Call `event`, and return the seconds until a restarted client logs in to PostgreSQL."""

@@ -71,6 +71,14 @@ ELSEWHERE: Final = {
     ("small-cluster#unlock-without-a-person", ""): "tests/systems/containers/test_year.py",
     ("small-cluster#hooks", ""): "tests/systems/containers/test_year.py",
     ("small-cluster#restore-in-place", ""): "tests/systems/containers/test_year.py",
+    **{
+        (f"compose#{place}", ""): "tests/systems/containers/test_installed_with_docker.py"
+        for place in ("install-for-permanent-use", "switch-installations")
+    },
+    **{
+        (place, ""): "tests/systems/containers/test_everyday_docker.py"
+        for place in ("compose#stop-all-containers-for-a-backup", "small-cluster#remove-the-hooks")
+    },
     ("small-cluster#stop", ""): "tests/systems/containers/test_good_guest.py",
     ("small-cluster#uninstall", ""): "tests/systems/containers/test_uninstall.py",
     ("adopt#go-back-to-plain-compose", ""): "tests/systems/containers/test_uninstall.py",

@@ -34,14 +34,13 @@ from tests.harness.containers.example import (
 )
 from tests.harness.containers.machine import PLUGIN_SOCKET, DockerHost
 from tests.harness.containers.releases import NEWEST, unpack_release
-from tests.harness.containers.shop import DB, DIRECTORY, FIRST_PASSWORD, WEB, Shop
+from tests.harness.containers.shop import DB, DIRECTORY, PASSWORD, WEB, Shop
 from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
-PASSWORD, TOKEN = "shop-postgres-password", "shop-api-token"
-ROTATE = f"strongroom secret rotate {PASSWORD} --generate"
+TOKEN = "shop-api-token"
 ENGINE_LOG = ROOT / "var/log/dockerd.log"
 
 # As the manual of the releases has them.
@@ -105,16 +104,8 @@ def hooked(upgraded: Shop) -> Shop:
     password in PostgreSQL. The setup follows the manual, and also replaces the database's initial
     password.
     """
-    (description,) = re.findall(
-        r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks")
-    )
-    upgraded.write("shop.toml", description)
     assert len(read_section_commands("small-cluster#hooks")) <= 3
-    assert "a login with it succeeded" in upgraded.type(
-        *read_section_commands("small-cluster#hooks")
-    )
-    upgraded.wait_for_logins()
-    assert_refused_by_database(upgraded, FIRST_PASSWORD)
+    upgraded.install_hook()
     return upgraded
 
 
@@ -132,22 +123,6 @@ def unattended(hooked: Shop) -> None:
     """
     with hooked.expect_no_disruption():
         hooked.run_in_cluster_dir(*read_section_commands("small-cluster#unlock-without-a-person"))
-
-
-def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") -> None:
-    shop.write("old", password)
-    log_in = f"docker exec -i {WEB} sh -c 'PGPASSWORD=$(cat) psql -wl -h db -U {user}' <~/shop/old"
-    assert "password authentication failed" in shop.refused(log_in)
-
-
-def rotate_by_hook(shop: Shop, command: str = ROTATE) -> None:
-    """Rotate the sample project's database password with `command`. Check that the application can
-    still log in, and that the database refuses the old password.
-    """
-    old = shop.read(PASSWORD)
-    assert "only once" not in shop.type(command)
-    shop.wait_for_logins()
-    assert_refused_by_database(shop, old)
 
 
 def admit_recovery_key(shop: Shop, printed: str) -> None:
@@ -177,7 +152,7 @@ def test_cli_reports_the_new_version_after_an_upgrade(upgraded: Shop) -> None:
 
 
 def test_database_password_can_be_rotated_twice_in_a_row(shop: Shop) -> None:
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
 
 
 def test_database_user_of_a_rotation_hook_can_be_replaced_as_the_changelog_describes(shop: Shop):
@@ -189,9 +164,9 @@ def test_database_user_of_a_rotation_hook_can_be_replaced_as_the_changelog_descr
         read_section_commands("small-cluster#hooks")[-1]
     )
     shop.type(*re.findall(r"`(docker exec .*?)`", read_section(PAGES, place)))
-    assert_refused_by_database(shop, old, "strongroom")
+    shop.assert_refused_by_database(old, "strongroom")
     shop.wait_for_logins()
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
 
 
 def test_installing_a_rotation_hook_refuses_to_overwrite_another_hooks_password_file(shop: Shop):
@@ -222,7 +197,7 @@ def test_docker_restarts_with_ten_secret_volumes_without_waiting_for_the_volume_
         "every container runs again",
     )
     shop.type(f"docker rm -f {' '.join(others)}", f"docker volume rm {' '.join(others)}")
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
 
 
 def test_application_waits_for_unlock_after_a_reboot_and_keeps_its_password(shop: Shop) -> None:
@@ -249,7 +224,7 @@ def test_application_recovers_from_an_outage_with_automatic_unlock(shop: Shop, o
     sys.stdout.write(f"{outage}: {took_s:.1f} s; plain compose {PLAIN_S[outage]:.1f} s\n")
     assert took_s <= PLAIN_S[outage] + LATER_THAN_PLAIN_S
     wait_until(lambda: "ready" in run_on_host("strongroom node ls").stdout, "the manager serves")
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
 
 
 def test_rerunning_compose_adopt_applies_a_changed_database_name_to_the_connection_url(shop: Shop):
@@ -258,7 +233,7 @@ def test_rerunning_compose_adopt_applies_a_changed_database_name_to_the_connecti
     shop.type(*read_page_commands("adopt#plan-and-apply")[1:])
     shop.database = "outlet"
     shop.wait_for_logins()
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
 
 
 def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop: Shop) -> None:
@@ -266,7 +241,7 @@ def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop
         "small-cluster#restore-in-place"
     )
     back_up(shop)
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
     agent = find_container("agent", CLUSTER)
     with shop.expect_no_disruption():
         printed = shop.run_in_cluster_dir(restore)
@@ -275,7 +250,7 @@ def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop
         shop.run_in_cluster_dir(admit)
         admit_recovery_key(shop, printed)
     assert find_container("agent", CLUSTER) == agent
-    rotate_by_hook(shop, rotate)
+    shop.rotate_by_hook(rotate)
     shop.run_in_cluster_dir(discard, "strongroom status")
 
 
@@ -316,5 +291,5 @@ def test_restore_lists_the_containers_whose_secret_files_have_disappeared(shop: 
     assert shop.type(f"docker exec {DB} ls /run/secrets") != ""
     (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
     shop.type(resume, read_section_commands("small-cluster#hooks")[-1])
-    rotate_by_hook(shop)
+    shop.rotate_by_hook()
     shop.measure_recovery(DockerHost().power_cut)

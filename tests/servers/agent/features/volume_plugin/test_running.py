@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.features.volume_plugin import running
+from strongroom.cluster.host.volume_owner import claim_volumes, refuse_foreign_volumes
+from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
@@ -59,7 +61,7 @@ def machine():
 
 
 @pytest.mark.threat("T-215")
-@pytest.mark.control("T-215", without="agent/features/volume_plugin/running.py::_is_inherited")
+@pytest.mark.control("T-215", without="cluster/host/volume_owner.py::is_inherited")
 def test_container_that_mounts_only_the_parent_of_a_volume_does_not_count_as_using_it(
     machine, monkeypatch
 ):
@@ -67,7 +69,7 @@ def test_container_that_mounts_only_the_parent_of_a_volume_does_not_count_as_usi
     both = machine.start("both", OWN_PIDS, f"{VOLUME}; {MONITOR}")
     monitor = machine.start("monitor", OWN_PIDS, MONITOR)
     assert machine.find_pids() == [app, both]
-    monkeypatch.setattr(running, "_is_inherited", lambda *_: False)
+    monkeypatch.setattr(running, "is_inherited", lambda *_: False)
     assert monitor in machine.find_pids()
 
 
@@ -106,3 +108,24 @@ def test_container_is_not_ready_for_signals_while_runc_is_still_starting_it(
 ):
     machine.start("app", OWN_PIDS, f"{VOLUME}; trap : HUP; printf '{name}' >/proc/self/comm")
     assert [container.handles(signal.SIGHUP) for container in machine.find()] == [expected]
+
+
+@pytest.mark.threat("T-230")
+def test_agent_refuses_to_start_only_while_a_container_uses_the_other_installations_volume(
+    machine, tmp_path
+):
+    (tmp_path / "volumes").symlink_to(machine.volume.parent)
+    note = tmp_path / "volumes-owner"
+    note.write_text("container first-node\n")
+    machine.start("monitor", OWN_PIDS, MONITOR)
+    refuse_foreign_volumes(tmp_path, "second-node")
+
+    machine.start("app", OWN_PIDS, VOLUME)
+    with pytest.raises(Conflict, match=rf"\({machine.identify('app')[:12]}\).* the small cluster"):
+        refuse_foreign_volumes(tmp_path, "second-node")
+    refuse_foreign_volumes(tmp_path, "first-node")  # the agent has moved with its data
+
+    claim_volumes(tmp_path, "first-node")
+    refuse_foreign_volumes(tmp_path, "second-node")  # the agent's data were deleted
+    note.unlink()
+    refuse_foreign_volumes(tmp_path, "second-node")  # the volumes of an earlier release

@@ -1,0 +1,57 @@
+# Part of ./small-cluster: notices settings that the cluster has and this checkout lacks.
+#
+# Git ignores .env and strongroom.override.yml, so a new clone has neither. The hooks come back from their volume. For the
+# other settings, only the user knows whether they were removed on purpose.
+
+is_set() { env | cat - "$settings/.env" 2>/dev/null | grep -qE "^ *(export +)?$1 *="; } # variable
+
+has_hooks() { [ -n "${STRONGROOM_HOOK_CLIENTS+set}" ] || grep -qs '^STRONGROOM_HOOK_CLIENTS=' "$settings/.env"; }
+
+has_own_hook_directory() { grep -qs -e --hook-directory "$settings/strongroom.override.yml"; }
+
+save_hook_clients() { # packages, with commas
+    others=$(grep -sv '^STRONGROOM_HOOK_CLIENTS=' "$settings/.env") || true
+    printf '%s\n' ${others:+"$others"} "STRONGROOM_HOOK_CLIENTS=$1" >"$settings/.env"
+}
+
+recover_hooks() {
+    ! has_hooks && ! has_own_hook_directory && docker volume inspect "${project}_hook-files" >/dev/null 2>&1 || return 0
+    # Only a container can read the volume. The images are built again once the hooks' packages are known.
+    has_image strongroom-manager || { build_images && are_images_built=false; }
+    types=$(run_as_root --log-driver none --volume "${project}_hook-files:/hooks:ro" strongroom-manager python3 -c '
+import pathlib, tomllib
+for file in pathlib.Path("/hooks").glob("*.toml"):
+    print(tomllib.loads(file.read_text("utf-8-sig"))["type"])') ||
+        fail "the hooks in the volume ${project}_hook-files cannot be read; add the line STRONGROOM_HOOK_CLIENTS=postgresql-client to $settings/.env, with the packages that they need"
+    [ -n "$types" ] || return 0
+    clients=$(printf '%s\n' "$types" | sed -nE 's/^(postgresql|mariadb).*/\1-client/p' | sort -u | paste -s -d , -)
+    export STRONGROOM_HOOK_CLIENTS="$clients"
+    say "the cluster keeps its hooks, which this checkout's settings lacked; to remove them, see docs/how-to/small-cluster.md#remove-the-hooks" >&2
+    save_hook_clients "$clients" || warn "add the line STRONGROOM_HOOK_CLIENTS=$clients to $settings/.env"
+}
+
+warn_about_lost_port() { # variable, the manager's port, which is also the default
+    published=$(docker inspect --format "{{range index .HostConfig.PortBindings \"$2/tcp\"}}{{println .HostPort}}{{end}}" "$manager" | head -n 1)
+    [ "${published:-$2}" = "$2" ] || is_set "$1" || compose config | grep -qw -- "$published" ||
+        warn "the manager moves from port $published to $2; to keep that port, add the line $1=$published to $settings/.env, and run \`$self start --key $(quoted "$key")\`"
+}
+
+warn_about_lost_settings() { # before compose replaces the containers, which are the only evidence
+    manager=$(container_of m1 --all)
+    [ -n "$manager" ] || return 0
+    warn_about_lost_port STRONGROOM_API_PORT 7443
+    warn_about_lost_port STRONGROOM_JOIN_PORT 7444
+    for bootstrap in $(container_of bootstrap --all); do
+        ! docker inspect --format '{{.Config.Cmd}}' "$bootstrap" | grep -q -e '--agents 0' || is_set STRONGROOM_AGENTS ||
+            warn "the cluster's agent ran on the host, and now one starts in a container; to prevent that, add the line STRONGROOM_AGENTS=0 to $settings/.env, and run \`$self start --key $(quoted "$key")\`"
+    done
+    # The newest container: one that an override does not affect is not replaced, and keeps its label.
+    override=$(list_cluster_files | head -n 1 | tr , '\n' | grep 'strongroom\.override\.yml$') || return 0
+    [ -e "$settings/strongroom.override.yml" ] ||
+        warn "the cluster ran with $override, and now runs without it; to keep those settings, copy that file from your earlier checkout to $settings, and run \`$self start --key $(quoted "$key")\`"
+}
+
+list_cluster_files() { # prints the compose files of each of the cluster's containers, the newest container first
+    docker ps --all --filter "label=com.docker.compose.project=$project" --filter label=com.docker.compose.oneoff=False \
+        --format '{{.Label "com.docker.compose.project.config_files"}}' | grep -E '(^|[/,])strongroom\.yml(,|$)'
+}

@@ -1,0 +1,137 @@
+"""An application keeps working through what Docker and its owner do to the small cluster.
+
+The cluster begins in the last release, with a hook, ports of its own and an override file. The
+tests share it, and run in their order.
+"""
+
+import json
+import re
+
+import pytest
+
+from tests.harness.containers.example import (
+    CLUSTER,
+    EXAMPLE,
+    HERE,
+    HOME,
+    LAB,
+    READER,
+    ROOT,
+    TWO_COMPOSES,
+    find_container,
+    prepare_user,
+    read_section_commands,
+    read_start_commands,
+    remove_cluster,
+    remove_example,
+    run_on_host,
+    run_successfully,
+    wait_until,
+)
+from tests.harness.containers.guest import START
+from tests.harness.containers.machine import DockerHost
+from tests.harness.containers.neighbour import expect_no_retry
+from tests.harness.containers.releases import NEWEST, unpack_release
+from tests.harness.containers.shop import PASSWORD, ROTATE, WEB, Shop
+
+pytestmark = pytest.mark.usefixtures("images", "without_lab")
+
+SETTINGS = LAB / EXAMPLE
+STARTED_AT = f"docker inspect --format '{{{{.State.StartedAt}}}}' {WEB}"
+
+
+@pytest.fixture(scope="module")
+def shop():
+    prepare_user()
+    remove_cluster()
+    (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
+    try:
+        shop = Shop(unpack_release(NEWEST))
+        settings = shop.checkout / EXAMPLE
+        (settings / ".env").write_text("STRONGROOM_API_PORT=17443\n")
+        (settings / "strongroom.override.yml").write_text("services: {m1: {labels: [own]}}\n")
+        run_successfully(f"chown -R {READER} .", as_root=True, directory=settings)
+        shop.type("docker compose up -d")
+        shop.type(*read_start_commands(), directory=shop.checkout)
+        shop.install_hook()
+        yield shop
+    finally:
+        (SETTINGS / "strongroom.override.yml").unlink(missing_ok=True)
+        (ROOT / "etc/docker/daemon.json").unlink(missing_ok=True)
+        remove_example()
+
+
+def list_revocations(shop):
+    rotation = json.loads(shop.type(f"strongroom secret rotation {PASSWORD} --format json"))
+    return [revocation["state"] for revocation in rotation["revocations"]]
+
+
+def test_upgrade_from_a_new_clone_keeps_the_hooks_and_warns_of_other_lost_settings(shop):
+    shop.checkout = LAB
+    with shop.expect_no_disruption():
+        printed = shop.run_in_cluster_dir(START)
+    assert "STRONGROOM_API_PORT=17443" in printed
+    assert "STRONGROOM_JOIN_PORT" not in printed
+    assert re.search(rf"ran with \S*release-{NEWEST}\S*strongroom.override.yml", printed)
+    shop.rotate_by_hook()
+    assert not re.search("STRONGROOM_|override|hooks", shop.run_in_cluster_dir(START))
+
+
+def test_hooks_survive_the_loss_of_both_the_settings_and_the_containers(shop):
+    shop.run_in_cluster_dir(
+        "./small-cluster compose down", f"sed -i /HOOK/d ../../{EXAMPLE}/.env", START
+    )
+    assert "STRONGROOM_HOOK_CLIENTS=postgresql-client\n" in (SETTINGS / ".env").read_text()
+    shop.rotate_by_hook()
+
+
+def test_recipe_for_a_nightly_backup_restarts_the_application_without_a_delay(shop):
+    recipe = read_section_commands("compose#stop-all-containers-for-a-backup")
+    for night in (1, 2):
+        started = shop.type(STARTED_AT)
+        with expect_no_retry():
+            shop.type(*recipe)
+        assert shop.type(STARTED_AT) != started
+        shop.wait_for_logins()
+        assert len(list((HERE / "mnt/backups").iterdir())) == night
+    shop.rotate_by_hook()
+
+
+def test_rotation_restarts_the_application_after_docker_restarted_with_live_restore(shop):
+    (ROOT / "etc/docker/daemon.json").write_text('{"live-restore": true}')
+    host = DockerHost()
+    host.ok("kill -HUP $(</run/docker.pid)")
+    is_enabled = "docker info --format '{{.LiveRestoreEnabled}}'"
+    wait_until(lambda: host.ok(is_enabled) == "true\n", "live-restore is on")
+    agent_pid = host.state(find_container("agent", CLUSTER))["Pid"]
+    for _ in range(2):
+        host.restart_docker()
+        assert host.state(find_container("agent", CLUSTER))["Pid"] == agent_pid
+        shop.rotate_by_hook()
+
+
+def test_old_password_is_not_revoked_while_the_container_cannot_be_restarted(shop):
+    """The override gives the agent a proxy's socket, which is dead and was deleted."""
+    proxy = f"{HOME}/proxy.sock"
+    bind = f"import socket; socket.socket(socket.AF_UNIX).bind('{proxy}')"
+    override = f"services: {{agent: {{volumes: ['{proxy}:/run/docker.sock']}}}}\n"
+    (SETTINGS / "strongroom.override.yml").write_text(override)
+    run_successfully(f'python -c "{bind}"', as_root=True)
+    shop.run_in_cluster_dir(START, f"rm -f {proxy}")
+    started = shop.type(STARTED_AT)
+    assert "a container was not restarted" in shop.type(ROTATE)
+    assert shop.type(STARTED_AT) == started
+    assert list_revocations(shop) == ["needs_program"]
+    assert "once that container has restarted or stopped" in run_on_host("strongroom status").stdout
+    shop.type(f"docker restart {WEB}")
+    wait_until(lambda: not list_revocations(shop), "the old password is revoked")
+    shop.wait_for_logins()
+    (SETTINGS / "strongroom.override.yml").unlink()
+
+
+def test_hooks_that_are_removed_as_the_manual_says_stay_away(shop):
+    shop.type(f"strongroom secret update {PASSWORD} --no-hook")
+    with shop.expect_no_disruption():
+        shop.run_in_cluster_dir(*read_section_commands("small-cluster#remove-the-hooks"), START)
+    assert "hook" not in shop.type(f"docker inspect {find_container('m1', CLUSTER)}")
+    assert "hook" not in shop.type("docker volume ls")
