@@ -6,6 +6,7 @@ the test machine.
 """
 
 import contextlib
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,8 +31,8 @@ _START: Final = """
 while read -r _ place kind _; do
     [[ $kind != cgroup ]] || mount -o remount,bind,rw "$place"
 done </proc/mounts
-exec dockerd --group {user} --log-level warn --storage-driver vfs --bridge none --iptables=false \
-    --ip6tables=false --ip-forward=false --exec-opt native.cgroupdriver=cgroupfs \
+exec dockerd --group {user} --log-level warn --storage-driver {store} --bridge none \
+    --iptables=false --ip6tables=false --ip-forward=false --exec-opt native.cgroupdriver=cgroupfs \
     --cgroup-parent /{cgroup}
 """
 _CLIENT: Final = """#!/bin/sh
@@ -51,8 +52,27 @@ def _merge_usr() -> Path:
     return merged
 
 
+def _copy_images(machine: BootedMachine) -> None:
+    """Give `machine` the images and the build cache of the test's engine. Layers never change."""
+    source, copy = ROOT / "var/lib/docker", machine.disk / "var/lib/docker"
+    copy.mkdir(parents=True)
+    subprocess.run(["cp", "-a", source / "image", copy], check=True)
+    subprocess.run(["cp", "-a", "--link", source / "overlay2", copy], check=True)
+
+
+def find_retries(machine: BootedMachine, *commands: str) -> list[str]:
+    """Run `commands` on `machine`, and return the "retrying in" lines that Docker logs meanwhile.
+    Docker logs such a line when it cannot reach a volume plugin.
+    """
+    read_log = "sudo journalctl --sync && sudo journalctl -u docker -o cat"
+    before = machine.ok(read_log)
+    for command in commands:
+        machine.ok(command)
+    return re.findall(".*retrying in.*", machine.ok(read_log).removeprefix(before))
+
+
 @contextlib.contextmanager
-def boot_docker_machine(venv: Path) -> Iterator[BootedMachine]:
+def boot_docker_machine(venv: Path, *, has_images: bool = False) -> Iterator[BootedMachine]:
     """Boot and yield a machine that runs Docker; `venv` comes from `install_wheel`."""
     # The script removes the cgroups that are named after its engine.
     cgroup = f"strongroom-{ROOT.parent.suffix.lstrip('.')}-booted"
@@ -64,7 +84,10 @@ def boot_docker_machine(venv: Path) -> Iterator[BootedMachine]:
             "--system-call-filter=@keyring bpf",
         ]
         (machine.disk / "etc/systemd/system/docker.service").write_text(_UNIT)
-        (machine.disk / "etc/start-docker").write_text(_START.format(user=USER, cgroup=cgroup))
+        start = _START.format(user=USER, cgroup=cgroup, store="overlay2" if has_images else "vfs")
+        (machine.disk / "etc/start-docker").write_text(start)
+        if has_images:
+            _copy_images(machine)
         (machine.disk / "etc/resolv.conf").touch()
         (machine.disk / "local/bin/docker").write_text(_CLIENT)
         (machine.disk / "local/bin/docker").chmod(0o755)

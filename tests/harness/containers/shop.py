@@ -26,7 +26,6 @@ from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import read_section
 
 DIRECTORY = HERE / "shop"
-LOG = HERE / "logins/log"
 FIRST_PASSWORD = "first-password"
 PASSWORD = "shop-postgres-password"
 """The name of the secret with the database's password."""
@@ -83,8 +82,11 @@ def read_hook_description() -> str:
     return text
 
 
-def _read_logins() -> list[Login]:
-    return [Login(*line.split(" ", 3)) for line in LOG.read_text().split("\n")[:-1]]
+def build_database_image() -> None:
+    base = os.environ["DATABASE_IMAGE"]
+    context = "../../../tests/harness/containers/database"
+    build = f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}"
+    run_successfully(build, as_root=True)
 
 
 class Shop:
@@ -95,13 +97,14 @@ class Shop:
         """The checkout that provides the small cluster's scripts."""
         self.database = "shop"
         """The name of the database to which the client is expected to log in."""
-        base = os.environ["DATABASE_IMAGE"]
-        context = "../../../tests/harness/containers/database"
-        run_successfully(
-            f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}"
-        )
-        run_successfully("mkdir ~/shop ~/logins; : >~/logins/log")
-        self.write("compose.yaml", COMPOSE.replace("DATABASE_IMAGE", base))
+        self.log = HERE / "logins/log"
+        build_database_image()
+        run_successfully("mkdir ~/shop")
+        self._write_project(COMPOSE)
+
+    def _write_project(self, compose: str) -> None:
+        self.type("mkdir ~/logins; : >~/logins/log")
+        self.write("compose.yaml", compose.replace("DATABASE_IMAGE", os.environ["DATABASE_IMAGE"]))
         self.write("client.sh", CLIENT)
         self.write(".env", f"POSTGRES_PASSWORD={FIRST_PASSWORD}\nDB_NAME=shop\n")
 
@@ -127,16 +130,16 @@ class Shop:
 
     def wait_for_logins(self) -> None:
         """Wait for new database logins, both with the password from a variable and from a file."""
-        begun = len(_read_logins()) + 1
+        begun = len(self._read_logins()) + 1
 
         def has_logged_in() -> bool:
-            logins = _read_logins()[begun:]
+            logins = self._read_logins()[begun:]
             return {login.way for login in logins if login.result == self.database} == WAYS
 
         try:
             wait_until(has_logged_in, f"the shop logs in to {self.database}")
         except AssertionError as error:
-            error.add_note(f"{_read_logins()[-4:]}\n{run_on_host('docker ps -a').stdout}")
+            error.add_note(f"{self._read_logins()[-4:]}\n{self.type('docker ps -a')}")
             raise
 
     def assert_refused_by_database(self, password: str, user: str = "shop") -> None:
@@ -163,10 +166,10 @@ class Shop:
 
     def measure_recovery(self, event: Callable[[], object]) -> float:
         """Call `event`, and return the seconds until a restarted client logs in to PostgreSQL."""
-        earlier, begun = {login.run for login in _read_logins()}, time.monotonic()
+        earlier, begun = {login.run for login in self._read_logins()}, time.monotonic()
         event()
         wait_until(
-            lambda: {login.run for login in _read_logins() if login.status == "0"} - earlier,
+            lambda: {login.run for login in self._read_logins() if login.status == "0"} - earlier,
             "the shop comes back by itself",
         )
         return time.monotonic() - begun
@@ -175,13 +178,16 @@ class Shop:
     def expect_no_disruption(self) -> Iterator[None]:
         """Check that no login fails in the block, and that the client is not restarted."""
         self.wait_for_logins()
-        first = len(_read_logins()) - 1
+        first = len(self._read_logins()) - 1
         yield
         self.wait_for_logins()
-        logins = _read_logins()[first:]
+        logins = self._read_logins()[first:]
         failures = [login for login in logins if login.status != "0"]
         assert not failures, (len(failures), failures[:3])
         assert len({login.run for login in logins}) == 1, "the client was restarted"
+
+    def _read_logins(self) -> list[Login]:
+        return [Login(*line.split(" ", 3)) for line in self.log.read_text().split("\n")[:-1]]
 
     def _build_script(self, commands: tuple[str, ...]) -> str:
         scripts = (self.checkout / SMALL_CLUSTER).relative_to(ROOT)

@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from tests.harness.containers.booted_engine import CONTAINER, boot_docker_machine
+from tests.harness.containers.booted_engine import CONTAINER, boot_docker_machine, find_retries
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.host.installed import install_wheel
 from tests.systems.other_software.setup_steps import VALUE, deliver
@@ -55,16 +55,6 @@ def list_mounts(host):
 def type_commands(host, commands):
     for command in commands:
         host.ok(command)
-
-
-def find_retries(host, *commands):
-    """Run `commands` on `host`, and return the "retrying in" lines that Docker logs meanwhile.
-    Docker logs such a line when it cannot reach a volume plugin.
-    """
-    read_log = "sudo journalctl --sync && sudo journalctl -u docker -o cat"
-    before = host.ok(read_log)
-    type_commands(host, commands)
-    return re.findall(".*retrying in.*", host.ok(read_log).removeprefix(before))
 
 
 def assert_only_neighbours_remain(host, *volumes):

@@ -39,7 +39,7 @@ def host():
     host = DockerHost()
     host.create_cluster(starts_agent=False)
     host.ok("printf of-the-host | strongroom secret create key")
-    host.ok("strongroom service create other --secret key")
+    host.ok("strongroom service create other --secret key --detach")
     yield host
     remove_example()
 
