@@ -34,12 +34,21 @@ refuse_volumes_of_host() {
     fail "running containers ($users) have their secrets from the agent on the host, and a second agent would erase them; keep that installation, or move to this one: see docs/how-to/compose.md#switch-installations. If that agent is this cluster's node, add the line STRONGROOM_AGENTS=0 to $settings/.env. Nothing was changed"
 }
 
+wait_for_session() { # after an unlock, the agent needs some seconds to call again, and until then has no files to mount
+    deadline=$(($(date +%s) + 30))
+    until docker exec "$(container_of agent)" strongroom-agent doctor 2>/dev/null | grep -q ' session  *open'; do
+        [ -n "$(container_of agent)" ] && [ "$(date +%s)" -lt "$deadline" ] || return 0
+        sleep 1
+    done
+}
+
 warn_about_emptied_containers() {
     emptied=$(list_used_volumes | while read -r mount name volume; do
         { [ "$mount" != erased ] && docker volume inspect "$volume" >/dev/null 2>&1; } || echo "$name"
     done | sort -u | xargs)
-    [ -z "$emptied" ] ||
-        warn "these containers have lost their files, because the agent's data were gone or another agent ran here: $emptied. First create any missing volumes again; in each compose project, run:
+    [ -n "$emptied" ] || return 0
+    waits_for_admission || wait_for_session
+    warn "these containers have lost their files, because the agent's data were gone or another agent ran here: $emptied. First create any missing volumes again; in each compose project, run:
   $compose_program up -d
 Then restart them:
   docker restart $emptied"

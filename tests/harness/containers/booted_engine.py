@@ -23,14 +23,16 @@ Type=notify
 TimeoutStartSec=0
 Delegate=yes
 KillMode=process
-BindReadOnlyPaths=/engine:/usr
-ExecStart=/bin/bash /etc/start-docker
+ExecStart=unshare --mount --propagation unchanged bash /etc/start-docker
 """
 _START: Final = """
 # systemd-nspawn mounts the controllers of cgroup v1 read-only.
 while read -r _ place kind _; do
     [[ $kind != cgroup ]] || mount -o remount,bind,rw "$place"
 done </proc/mounts
+# Not by the unit's BindPaths, which would also hide the containers' shared mounts from the machine.
+mount --make-private /usr
+mount --bind /engine /usr
 exec dockerd --group {user} --log-level warn --storage-driver {store} --bridge none \
     --iptables=false --ip6tables=false --ip-forward=false --exec-opt native.cgroupdriver=cgroupfs \
     --cgroup-parent /{cgroup}

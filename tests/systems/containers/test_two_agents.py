@@ -62,9 +62,9 @@ def test_agent_would_empty_the_other_installations_containers_without_the_note(h
     wait_until(lambda: guest.read_secret() == "", "the container has lost its file")
     host.stop_agent()
     host.stop_manager()
-    repair = run_in_cluster_dir(START).splitlines()[-1]
-    assert repair == "  docker restart app"
-    run_in_cluster_dir(repair)
+    repair = re.findall(r"(?m)^  ((?:strongroom|docker) .*)$", run_in_cluster_dir(START))
+    assert repair[-1] == "docker restart app"
+    run_in_cluster_dir(*repair)
     assert guest.read_secret() == VALUE
     assert "lost their files" not in run_in_cluster_dir(START)
 
