@@ -1,7 +1,8 @@
 """Logging: one event per line, with a constant name and fields.
 
-Secret values, tokens and keys are not filtered here: their types print as redacted. Tracebacks are
-not rendered, because their text may quote input.
+Secret values, tokens and keys print as redacted because of their types. Only a token or key that
+somebody pasted in place of a name is filtered here. Tracebacks are not rendered, because their text
+may quote input.
 """
 
 import json
@@ -10,7 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import BinaryIO, Final, TextIO, cast
+from typing import Any, BinaryIO, Final, TextIO, cast
 
 import msgspec
 import structlog
@@ -18,6 +19,7 @@ import structlog
 from strongroom.cluster.host.daemon import LogStream
 from strongroom.cluster.host.library_logs import configure_library_logs
 from strongroom.cluster.host.tracebacks import describe_failure
+from strongroom.cluster.protocol.credential_texts import MARK, redact
 
 _NULL_DEVICE: Final = Path(os.devnull)
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
@@ -50,6 +52,12 @@ def _as_json(event: Mapping[str, object], default: Callable[[object], object]) -
     return json.dumps(event, default=default).encode()
 
 
+def _redact_line(_logger: object, _method: str, line: Any) -> Any:  # noqa: ANN401  # str or bytes
+    if isinstance(line, str):
+        return redact(line)
+    return redact(line.decode()).encode() if MARK in line else line
+
+
 def configure_logs(log_format: str) -> None:
     """Configure logging to write to stderr, as JSON or as text according to `log_format`."""
     # The parent may have closed stderr (`2>&-`): the program starts all the same, without a log.
@@ -72,6 +80,7 @@ def configure_logs(log_format: str) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             renderer,
+            _redact_line,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=factory,

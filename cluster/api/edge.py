@@ -30,6 +30,7 @@ from typing import Final, TypeVar
 from urllib.parse import quote
 
 from fastapi import Request
+from starlette.requests import HTTPConnection
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
@@ -39,7 +40,8 @@ from strongroom.cluster.api.request_log import MANAGERS, RENEW, REQUEST_ID, REQU
 from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal, Role
-from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.requests import MAX_REASON, RequestContext, Result, reason_of
 from strongroom.cluster.control.rules.identity.authorities import must_renew
 from strongroom.cluster.control.rules.recovery.nodes_ahead import is_revert_reported
 from strongroom.cluster.host.system import Entropy
@@ -108,6 +110,7 @@ class Edge:
 
     store: SealedStore
     entropy: Entropy
+    refusals: Refusals
     _waiting: FairSlots = field(default_factory=lambda: FairSlots(WAITING, RESERVED_WAITING))
 
     async def barrier(self) -> bool:
@@ -162,7 +165,7 @@ class Edge:
         """
         is_current = await self.brief_barrier()
         try:
-            return await self._authenticate(request)
+            return await self._authenticate(request, is_current=is_current)
         except errors.ClusterError:
             may_lag = self.store.majority.is_lost or not (is_current or self.store.view.faults)
             if may_lag and _get_kind(request) is Kind.OPERATOR:
@@ -185,10 +188,27 @@ class Edge:
                 principal_of(caller_of(request.scope), self.store.view)
                 request.scope[MANAGERS] = _list_managers(self.store.view)
 
-    async def _authenticate(self, request: Request) -> Principal:
+    def audit_certificate(self, connection: HTTPConnection, error: errors.ClusterError) -> None:
+        """Record that an operator's certificate, or that of an evicted node, was refused.
+
+        Other nodes are left out: they retry for as long as they wait for admission.
+        """
+        caller, scope = caller_of(connection.scope), connection.scope
+        if caller and (caller.identity.kind is Kind.OPERATOR or isinstance(error, errors.Evicted)):
+            address = connection.client.host if connection.client else ""
+            request = f"{scope.get('method', 'GET')} {quote(scope['path'])}"[:MAX_REASON]
+            self.refusals.note_certificate(caller, address, request, reason_of(error))
+
+    async def _authenticate(self, request: Request, *, is_current: bool = True) -> Principal:
+        """Return the caller's rights. A refusal is audited, unless the view may be outdated."""
         await self.catch_up(request)
         address = request.client.host if request.client else ""
-        principal = principal_of(caller_of(request.scope), self.store.view, address)
+        try:
+            principal = principal_of(caller_of(request.scope), self.store.view, address)
+        except (errors.Unauthenticated, errors.Evicted) as error:
+            if is_current:
+                self.audit_certificate(request, error)
+            raise
         # A refusal has the revision that it was decided at, so that the client does not read an
         # older state from another manager afterwards. Unauthenticated clients do not get it.
         if principal.identity is not None:
@@ -236,7 +256,7 @@ class Edge:
         """
         with suppress(errors.ClusterError):
             self.store.majority.check()
-            principal = await self._authenticate(request)
+            principal = await self._authenticate(request, is_current=False)
             if principal.role is Role.ADMIN:
                 return replace(await self._build_context(request, principal), skips_barrier=True)
         return None
@@ -336,7 +356,7 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 class LocalEdge(Edge):
     """The `Edge` for the admin socket, which authenticates every request as `local-root`."""
 
-    async def _authenticate(self, request: Request) -> Principal:
+    async def _authenticate(self, request: Request, *, is_current: bool = True) -> Principal:  # noqa: ARG002
         """Return the `local-root` principal, after catching up with the request's revision."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation

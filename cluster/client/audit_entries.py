@@ -4,8 +4,10 @@ The log is exact but hard to read: it has ids and timestamps, and a quarter of i
 managers' housekeeping. JSON, pipes and exports do not pass through this module.
 """
 
+import re
 import shlex
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 from itertools import groupby
 from typing import Final
 
@@ -13,13 +15,17 @@ from strongroom.cluster.client import readable
 from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.protocol.api.audit import AuditChange, AuditLogEntry
-from strongroom.cluster.protocol.audit_changes import CUT, EXISTS
+from strongroom.cluster.protocol.audit_changes import CUT, EXISTS, TASK
 from strongroom.cluster.protocol.printable import quote_as_text
 
 _ROUTINE: Final = frozenset(
     {"cluster.alive", "manager.renew", "placement.change", "record.sweep", "rollout.update"}
 )
 _GOOD_ENDS: Final = frozenset({"finished", "superseded"})
+_HIDDEN: Final = frozenset(
+    {"health-cmd", "health-url", "on-change-command", "issuer", "ldap", "ca-file", "generate"}
+)
+_QUERY_TIME: Final = re.compile(r"\b(since|until)=(\d{1,10})\.\d+")
 
 
 def fold_routine(entries: Iterable[AuditLogEntry]) -> Iterator[AuditLogEntry | str]:
@@ -52,16 +58,25 @@ def with_names(entry: AuditLogEntry, managers: ManagerNames) -> AuditLogEntry:
         resource = f"node/{node}" if resource.startswith("node/") else resource
     if (changes := entry.get("changes")) and changes[-1]["setting"] != CUT:
         detail = "; ".join(part for part in detail.split("; ") if " -> " not in part)
+        if changes[0]["setting"] == TASK:
+            detail = ""  # only ids
+    if entry["action"] == "audit.read":
+        detail = _QUERY_TIME.sub(_format_query_time, detail).replace("refused=True", "refused")
     caller, resource = managers.insert_names(caller), managers.insert_names(resource)
     return {**entry, "caller": caller, "resource": resource, "detail": detail}
+
+
+def _format_query_time(found: re.Match[str]) -> str:
+    return f"{found[1]}={datetime.fromtimestamp(int(found[2]), UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def describe_changes(entry: AuditLogEntry) -> list[str]:
     """Return a line for each object that an entry changed, such as `keep: 1 -> 7`.
 
-    A line begins with its object, unless that is the entry's resource.
+    A line begins with its object, unless that is the entry's resource. A refusal has its reason
+    instead.
     """
-    lines = []
+    lines = [quote_as_text(reason)] if (reason := entry.get("reason")) else []
     for name, changes in groupby(entry.get("changes", ()), lambda change: change["object"]):
         text = "; ".join(_describe_settings(list(changes)))
         lines.append(quote_as_text(text if name in {"", entry["resource"]} else f"{name} {text}"))
@@ -81,12 +96,26 @@ def _describe_settings(changes: list[AuditChange]) -> Iterator[str]:
             yield f"and {new} more changes, which did not fit into the log"
         elif setting == "certificate" and has_date:
             continue  # the date says more than the serial number
+        elif words := _describe_event(change):
+            yield words
         elif change["old"] is None:
             yield f"{setting}: {new}"
         elif is_removed and change["new"] in {None, "removed"}:
             yield f"{setting} was {old}"
         else:
             yield f"{setting}: {old} -> {new}"
+
+
+def _describe_event(change: AuditChange) -> str:
+    """Return words for a change whose old and new value would be cryptic, or else ""."""
+    setting, old, new = change["setting"], change["old"], change["new"]
+    if setting == TASK:
+        return f"placed on node/{new}" if new else f"removed from node/{old}"
+    if setting == "name-reserved":
+        return "the name stays reserved" if new == "yes" else "the name is no longer reserved"
+    if setting in _HIDDEN and old == "set" and new in {"changed", "removed"}:
+        return f"{setting} {new}"
+    return ""
 
 
 def _format_value(setting: str, value: str | None) -> str:

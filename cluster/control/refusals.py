@@ -15,8 +15,10 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.services.attachments import FORBIDDEN
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.identity import Caller
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import (
@@ -41,8 +43,10 @@ def _get_extra_key(entry: AuditEntry) -> str:
 
     Refusals with different texts get separate audit entries. For a failed login, the text is the
     person's name, because people can share an address. For a refused image signature, it is the
-    error code.
+    error code. For a forbidden secret, it is that secret's name.
     """
+    if entry.detail.startswith(FORBIDDEN):
+        return entry.detail  # only existing secrets, so made-up names neither flood nor hide one
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of
         # another's key.
@@ -77,6 +81,24 @@ class Refusals:
             self._table[key] = entry
         else:
             self._overflow += entry.count
+
+    def note_certificate(self, caller: Caller, address: str, request: str, reason: str) -> None:
+        """Buffer the refusal of a certificate, such as that of a removed operator or node.
+
+        TLS has verified `caller`, so only identities that the cluster has issued can add entries.
+        """
+        identity = caller.identity
+        entry = AuditEntry(
+            at=self._clock.now_s(),
+            caller=str(identity),
+            action=f"{identity.kind.value}.authenticate",
+            resource=f"{identity.kind.value}/{identity.subject}",
+            allowed=False,
+            detail=request,
+            address=address,
+            reason=reason,
+        )
+        self.note(entry)
 
     def take(self) -> tuple[AuditEntry, ...]:
         """Remove the collected refusals from memory, and return them as audit entries.

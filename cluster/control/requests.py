@@ -55,6 +55,8 @@ Response_co = TypeVar("Response_co", bound=Mapping[str, object], covariant=True)
 
 REQUEST_TTL: Final = timedelta(minutes=10)
 """How long a response is stored for retries. Clients stop retrying after one minute."""
+MAX_REASON: Final = 200
+"""The length at which the reason for a refusal is cut. It can quote the caller's labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,15 +135,21 @@ class Requests:
         """
         try:
             return authorize(principal, action, resource, self.clock.now())
-        except errors.PermissionDenied:
-            self.note_refusal(principal, action, resource)
+        except errors.PermissionDenied as error:
+            self.note_refusal(principal, action, resource, reason=reason_of(error))
             raise
 
     def note_refusal(
-        self, principal: Principal, action: Action, resource: Resource, detail: str = ""
+        self,
+        principal: Principal,
+        action: Action,
+        resource: Resource,
+        detail: str = "",
+        reason: str = "",
     ) -> None:
         """Queue an audit log entry for a refused request."""
-        self.refusals.note(refusal(principal, action, resource, self.clock.now(), detail))
+        entry = refusal(principal, action, resource, self.clock.now(), detail)
+        self.refusals.note(msgspec.structs.replace(entry, reason=reason[:MAX_REASON]))
 
     async def read_audited(
         self,
@@ -164,8 +172,8 @@ class Requests:
 
         try:
             await self.store.update(write)
-        except errors.PermissionDenied:
-            self.note_refusal(principal, action, resource(self.store.view))
+        except errors.PermissionDenied as error:
+            self.note_refusal(principal, action, resource(self.store.view), reason=reason_of(error))
             raise
         return found[0]
 
@@ -204,8 +212,11 @@ class Requests:
         attempt = _Attempt(self, context, action, resources, decide)
         try:
             revision = await self.store.update(attempt.write)
-        except errors.PermissionDenied:
-            self.note_refusal(context.principal, action, resources(self.store.view)[0])
+        except errors.ClusterError as error:
+            if isinstance(error, errors.PermissionDenied) or error.audit_detail:
+                first, detail = resources(self.store.view)[0], error.audit_detail
+                reason = "" if detail else reason_of(error)
+                self.note_refusal(context.principal, action, first, detail, reason)
             raise
         return cast("Result[Response_co]", attempt.result(revision))
 
@@ -217,14 +228,15 @@ class Requests:
         decide: Decide[Response_co],
         *,
         explained: bool = False,
+        token_id: str = "",
     ) -> Response_co:
         """Carry out a request that has no request id, such as a join or a certificate renewal.
 
         `decide` itself must recognise a repeated request, by the client's public key or token. If
         `decide` returns no steps, nothing is written.
 
-        If `explained` is true, the audit log also says why a request was refused. Raises any error
-        from `decide` or the store.
+        If `explained` is true, a refusal has its reason in `detail`. A refusal also names the
+        `token_id` that the caller presented. Raises any error from `decide` or the store.
         """
         responses: list[Response_co] = []
 
@@ -239,12 +251,14 @@ class Requests:
         try:
             await self.store.update(write)
         except errors.PermissionDenied as error:
-            self.note_refusal(principal, action, resource, reason_of(error) if explained else "")
+            reason = (f"join-token/{token_id}: " if token_id else "") + reason_of(error)
+            detail, reason = (reason, "") if explained else ("", reason)
+            self.note_refusal(principal, action, resource, detail, reason)
             raise
         return responses[-1]
 
 
-def reason_of(error: errors.PermissionDenied) -> str:
+def reason_of(error: errors.ClusterError) -> str:
     """Return the reason from an error whose message has the form "reason; advice"."""
     return error.message.partition(";")[0]
 

@@ -99,7 +99,7 @@ class UseCases:
         return cls(
             manager_id=own_id,
             own=Principal(identity, str(identity), Role.MANAGER),
-            edge=Edge(store, entropy),
+            edge=Edge(store, entropy, refusals),
             refusals=refusals,
             requests=requests,
             secrets=Secrets(requests, entropy),

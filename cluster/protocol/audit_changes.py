@@ -4,5 +4,7 @@ from typing import Final
 
 EXISTS: Final = "exists"
 """Changes from "no" to "yes" when the object is created, and back when it is removed."""
+TASK: Final = "task"
+"""A service's task was placed on the node with the new name, or removed from the old one."""
 CUT: Final = "cut"
 """Ends a list that is incomplete. The new value is the number of changes that were left out."""

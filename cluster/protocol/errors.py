@@ -29,6 +29,8 @@ class ClusterError(Exception):
     status: ClassVar[int] = 500
     retryable: ClassVar[bool] = False
     default_message: ClassVar[str] = "the request failed; see the manager's log"
+    audit_detail = ""
+    """If set, this error hides a denial of rights. The audit log records it, with this detail."""
 
     def __init__(self, message: str | None = None) -> None:
         super().__init__(message or self.default_message)

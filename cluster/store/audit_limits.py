@@ -2,7 +2,8 @@
 
 An audit entry is committed together with the change that it describes. So a long description could
 make a valid change too large for a transaction, and an older manager that dropped the unknown
-fields would compute a wrong digest. `batch` prevents both with these functions.
+fields would compute a wrong digest. `batch` prevents both with these functions. It
+also has them remove credentials, because every entry passes through it.
 """
 
 from typing import Final
@@ -10,6 +11,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.protocol.audit_changes import CUT, EXISTS
+from strongroom.cluster.protocol.credential_texts import MARK, redact
 from strongroom.cluster.store.records.audit import AuditChange, AuditEntry
 
 MAX_CHANGE_BYTES: Final = 64 * 1024
@@ -28,8 +30,18 @@ displace a version or a hook with them.
 
 
 def strip_entries(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
-    """Return `entries` without their addresses and changes."""
-    return tuple(msgspec.structs.replace(entry, address="", changes=()) for entry in entries)
+    """Return `entries` without their addresses, changes and reasons."""
+    return tuple(
+        msgspec.structs.replace(entry, address="", changes=(), reason="") for entry in entries
+    )
+
+
+def redact_entries(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
+    """Return `entries` without the tokens and keys that a caller has put into their texts."""
+    if MARK not in msgspec.msgpack.encode(entries):
+        return entries
+    text = redact(msgspec.json.encode(entries).decode())
+    return msgspec.json.decode(text, type=tuple[AuditEntry, ...])
 
 
 def cut_changes(entries: tuple[AuditEntry, ...], room_bytes: int) -> tuple[AuditEntry, ...]:

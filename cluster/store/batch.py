@@ -28,7 +28,12 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.seal.envelope import seal_record, sealed_size
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.store.audit_limits import MAX_CHANGE_BYTES, cut_changes, strip_entries
+from strongroom.cluster.store.audit_limits import (
+    MAX_CHANGE_BYTES,
+    cut_changes,
+    redact_entries,
+    strip_entries,
+)
 from strongroom.cluster.store.history import History
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.codec import FORMAT_OF, check_writable, encode
@@ -376,6 +381,7 @@ def prepare(
         raise errors.InvariantViolation("a write changes each record once")
     if keyring.format < FORMAT_OF["audit.entries.changes"]:
         audit = strip_entries(audit)
+    audit = redact_entries(audit)
     pending = Pending(
         done=done,
         compares=tuple(dict.fromkeys(parts.compares)),

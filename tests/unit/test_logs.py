@@ -132,3 +132,18 @@ def test_exception_is_logged_without_its_text_and_local_variables(log_format: st
     assert "ValueError at <string>:" in logged
     assert "canary-77b0" not in logged
     assert "canary-77b0" in capture_failure_log(AS_STRUCTLOG_WOULD)
+
+
+@pytest.mark.threat("T-228")
+@pytest.mark.parametrize("log_format", ["json", "text"])
+def test_key_that_was_given_as_a_name_is_not_logged(log_format: str) -> None:
+    program = (
+        "import structlog\nfrom strongroom.cluster.logs import configure_logs\n"
+        f"configure_logs({log_format!r})\n"
+        "structlog.get_logger().info('test.event', names=['SRRECV-1-' + '-'.join(['CANARY2'] * 8)])"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    assert "SRRECV-1-[redacted]" in done.stderr
+    assert "CANARY" not in done.stderr

@@ -10,6 +10,7 @@ duty also advances rollouts between these transactions.
 """
 
 import asyncio
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import Final, TypeVar
@@ -29,7 +30,9 @@ from strongroom.cluster.control.rules.placement.task_history import Ending, hist
 from strongroom.cluster.control.rules.recovery.admission import with_current_outage
 from strongroom.cluster.control.rules.recovery.restored import is_awaited
 from strongroom.cluster.control.rules.rollouts.rollouts import LiveRecords
+from strongroom.cluster.protocol.audit_changes import TASK
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
+from strongroom.cluster.store.records.audit import AuditChange
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Kind  # noqa: TC001  # loaded in any case
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
@@ -245,10 +248,16 @@ class PlacementDuty:
 
     async def _commit_tasks(self, steps: Iterable[Step], word: str) -> None:
         distinct = _distinct(steps)
-        ids = [task_id for step in distinct if (task_id := _task_changed(step))]
-        if ids:
-            detail = f"{word} {len(ids)}: {' '.join(ids[:4])}"
-            await self._commit(distinct, Action.PLACEMENT_CHANGE, detail)
+        tasks = [task for step in distinct if (task := _task_changed(step))]
+        if not tasks:
+            return
+        detail = f"{word} {len(tasks)}: {' '.join(task.id for task in tasks[:4])}"
+        write = self._holder.write(distinct, Action.PLACEMENT_CHANGE, Resource("placement"), detail)
+        # A task has only ids, so the usual comparison of records cannot name its service and node.
+        view, is_placed = self._store.view, word == "placed"
+        changes = tuple(_describe_task(view, task, is_placed=is_placed) for task in tasks)
+        entry = msgspec.structs.replace(write.audit[0], changes=changes)
+        await self._store.commit(dataclasses.replace(write, audit=(entry,)))
 
     async def _record_heartbeat(self) -> None:
         """Periodically store the current time to show that the cluster is running.
@@ -322,15 +331,23 @@ def _removal_steps(view: View, endings: Iterable[Ending], now_s: float) -> list[
     return [*removals, *history_steps(view, (ending for ending, _ in there), now_s)]
 
 
-def _task_changed(step: Step) -> str:
-    """Return the id of the task that a store operation creates or removes, or else ""."""
+def _describe_task(view: View, task: TaskRecord, *, is_placed: bool) -> AuditChange:
+    """Return a task's placement or removal for the audit log. An id replaces a lost name."""
+    service, node = view.services.rows.get(task.service_id), view.nodes.rows.get(task.node_id)
+    name = task.service_id if service is None else service.record.name
+    place = task.node_id if node is None else node.record.name
+    return AuditChange(f"service/{name}", TASK, *((None, place) if is_placed else (place, None)))
+
+
+def _task_changed(step: Step) -> TaskRecord | None:
+    """Return the task that a store operation creates or removes, if any."""
     match step:
         case (
             Create(record=TaskRecord() as task) | Remove(stored=Stored(record=TaskRecord() as task))
         ):
-            return task.id
+            return task
         case _:
-            return ""
+            return None
 
 
 def _distinct(steps: Iterable[Step]) -> list[Step]:

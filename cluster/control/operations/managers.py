@@ -252,7 +252,7 @@ class Managers:
         resource = Resource(Kind.MANAGER.value, name)
         try:
             return await self._requests.admit(
-                anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide
+                anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide, token_id=token.token_id
             )
         except errors.TokenRefused:
             raise errors.TokenRefused(

@@ -18,7 +18,14 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of, page_through
-from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
+from strongroom.cluster.control.policy import (
+    Action,
+    Principal,
+    Resource,
+    in_reach,
+    scopes_of,
+    sees_all,
+)
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.formats import require_storable
@@ -27,6 +34,7 @@ from strongroom.cluster.control.rules.placement.task_history import ended_tasks_
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
 from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.services import blocked_containers, user_ids
+from strongroom.cluster.control.rules.services.attachments import FORBIDDEN, MISSING
 from strongroom.cluster.control.rules.services.specs import check_usable, is_equivalent, spec_of
 from strongroom.cluster.control.rules.signing.signatures import signed_by_field
 from strongroom.cluster.host.system import Entropy, iso_time
@@ -238,7 +246,7 @@ class Services:
             check_name_free(view, principal, body.name)
             service_id = ServiceId(self._entropy.id())
             ids = user_ids.first_ids(view, service_id, body)
-            spec = spec_of(body, ids, lambda named: _usable(view, principal, named))
+            spec = _build_spec(view, principal, body, ids)
             user_ids.check_not_taken(view, principal, service_id, spec.uid, spec.gid)
             now_s = self._requests.clock.now_s()
             check_given_labels(view, principal, {}, spec.labels, now_s)
@@ -295,7 +303,7 @@ class Services:
                 raise errors.StaleVersion
             check_reach(view, context.principal, stored.record.spec)
             ids = user_ids.next_ids(view, stored.record.spec, body, action)
-            spec = spec_of(body, ids, lambda named: _usable(view, context.principal, named))
+            spec = _build_spec(view, context.principal, body, ids)
             if skip_same and is_equivalent(spec, stored.record.spec):
                 # Storing it again would overwrite the previous spec, which a rollback needs.
                 same: api.ServiceChanged = {
@@ -515,6 +523,33 @@ def _change_response(service: ServiceRecord, rollout: RolloutRecord) -> api.Serv
         "spec_number": service.spec_number,
         "rollout": rollout.id,
     }
+
+
+def _build_spec(
+    view: View, principal: Principal, body: ServiceDraft, ids: user_ids.Ids
+) -> ServiceSpec:
+    """Return the spec that `body` describes. Raises InvalidReference and InvalidRequest.
+
+    A forbidden secret or config is audited as a refusal. So is a missing one, or else the store's
+    revision would tell the two apart.
+    """
+    denial = ""
+
+    def find_usable(named: ReferenceDraft) -> VersionedRecord | None:
+        nonlocal denial
+        usable = _usable(view, principal, named)
+        if usable is None and not sees_all(principal):
+            found = view.config_by_name if named.config else view.secret_by_name
+            stored: Stored[VersionedRecord] | None = found(named.source)
+            verb = FORBIDDEN if stored and stored.record.name == named.source else MISSING
+            denial = f"{verb}: {'config' if named.config else 'secret'}/{named.source}"
+        return usable
+
+    try:
+        return spec_of(body, ids, find_usable)
+    except errors.InvalidReference as error:
+        error.audit_detail = denial
+        raise
 
 
 def _usable(view: View, principal: Principal, named: ReferenceDraft) -> VersionedRecord | None:

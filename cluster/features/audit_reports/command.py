@@ -40,6 +40,7 @@ from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.host.written_files import decoded
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import audit as api
+from strongroom.cluster.protocol.credential_texts import to_search_term
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ _ARCHIVES: Columns[api.Archive] = (
     ("WHY", lambda archive: archive.get("why")),
 )
 _VERIFYING: Final = "the manager to verify the audit log"
+_ALL: Final = "on a terminal, do not fold the routine entries of the managers"
 _FILTERS: Final = ("caller", "action", "resource", "request_id", "since", "until", "refused")
 
 
@@ -79,6 +81,7 @@ def add_commands(parser: arguments.Parser) -> None:
         help="number of entries to show (default: 20)",
     )
     tail.add_switch("-f", "--follow", help="keep running and print new entries")
+    tail.add_switch("--all", help=_ALL)
     _add_filters(tail)
     arguments.set_api_handler(tail, _tail, admin_socket=True)
 
@@ -95,6 +98,7 @@ def add_commands(parser: arguments.Parser) -> None:
         metavar="N",
         help="show only the first N entries (default: all)",
     )
+    query.add_switch("--all", help=_ALL)
     _add_filters(query)
     arguments.set_api_handler(query, _query, admin_socket=True)
 
@@ -167,7 +171,8 @@ def _add_filters(verb: arguments.Parser) -> None:
         "--caller",
         metavar="WHO",
         help="only requests by this identity, given in full or by its last parts, such as "
-        "operator/alice; node/NAME also matches deliveries to that node, and its renewals",
+        "operator/alice, or from this IP address; node/NAME also matches deliveries to that "
+        "node, and its renewals",
     )
     verb.add_argument(
         "--action",
@@ -179,7 +184,7 @@ def _add_filters(verb: arguments.Parser) -> None:
         "--resource",
         metavar="WHAT",
         help="only the history of this object, such as secret/db, node/n1 or join-token/ID; "
-        "`secret` matches all secrets",
+        "`secret` matches all secrets; a whole token is replaced by its id",
     )
     verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
     verb.add_switch("--refused", help="only refused requests")
@@ -237,13 +242,15 @@ def _fetch_pages(
     `times` is the (since, until) pair from `_resolve_times`. `cursor` continues an earlier listing,
     and `limit` is the maximum number of entries per page.
     """
-    args.caller = _prepare_names(args).resolve_caller(args.caller or "")  # once, also for --follow
+    for name in ("caller", "action", "resource", "request_id"):
+        setattr(args, name, to_search_term(name, getattr(args, name) or ""))
+    args.caller = _prepare_names(args).resolve_caller(args.caller)  # once, also for --follow
     while True:
         request = api.read_audit(
             caller=args.caller,
-            action=args.action or "",
-            resource=args.resource or "",
-            request_id=args.request_id or "",
+            action=args.action,
+            resource=args.resource,
+            request_id=args.request_id,
             since=times[0],
             until=times[1],
             refused=args.refused,
@@ -302,6 +309,12 @@ def _query(args: Namespace) -> None:
         _print_entries(args, chain([first], entries), names)
     else:
         advice = "for examples of callers and actions, see `strongroom audit tail`"
+        if args.action in {"node.evict", "node.drain", "node.activate"}:
+            advice = "an eviction has the action node.remove, and a drain or its end node.update"
+        elif "." in args.action:
+            advice = (
+                f"check the action's name: `--action {args.action.partition('.')[0]}` lists more"
+            )
         if args.resource and "/" not in args.resource:
             advice = "write an object with its kind, such as secret/NAME or service/NAME"
         if args.refused:
@@ -322,7 +335,7 @@ def _print_entries(
     if is_for_people(args):
         from strongroom.cluster.features.audit_reports.terminal_lines import print_entries
 
-        print_entries(entries, names, folds=not _has_filter(args))
+        print_entries(entries, names, folds=not (args.all or _has_filter(args)))
         return
     for entry in entries:
         if args.format == "json":
@@ -388,6 +401,11 @@ def _verify(args: Namespace) -> int:
             say(f"wrong        {cell(wrong.get('kind'))}: {cell(wrong.get('what'))}")
     if whole:
         return ExitCode.DONE
+    if file is not None:
+        return complain(
+            "the store does not match its audit log; see "
+            "docs/how-to/audit.md#a-checkpoint-does-not-verify"
+        )
     return complain("the store does not match its audit log; see docs/how-to/audit.md#integrity")
 
 
@@ -407,7 +425,8 @@ def _export(args: Namespace) -> None:
     else:
         if _has_filter(args):
             raise errors.InvalidRequest(
-                "--archive exports a whole file; run it again without filters"
+                "--archive exports a whole file; run it again without filters, and search its "
+                "lines with grep or jq"
             )
         from strongroom.cluster.client import admin_socket
 

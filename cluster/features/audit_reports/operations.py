@@ -98,7 +98,8 @@ class AuditFilter:
     caller: str = ""
     """The caller's identity to match, in full or as a suffix such as `operator/alice`.
 
-    `node/NAME` also matches deliveries to that node, and its renewals of certificates.
+    `node/NAME` also matches deliveries to that node, and its renewals of certificates. An IP
+    address matches the requests that came from it.
     """
     action: str = ""
     """The action to match, such as `secret.rotate`, or a prefix such as `secret`.
@@ -131,7 +132,11 @@ class AuditFilter:
         If `entry` records that secrets or configs were sent to a node, `delivery` must describe
         them. `node` is the name of the node that any other entry has by id.
         """
-        callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
+        callers, actions, resources = (
+            [entry.caller, entry.address],
+            [entry.action],
+            [entry.resource],
+        )
         if delivery is not None:
             callers.append(f"node/{delivery.node}")
             actions += (f"{resource.partition('/')[0]}.issue" for resource in delivery.resources)
@@ -348,6 +353,8 @@ def _entry_response(
         response["node"] = node
     if entry.address:
         response["address"] = entry.address
+    if entry.reason:
+        response["reason"] = entry.reason
     if entry.changes:
         response["changes"] = [
             {

@@ -5,12 +5,23 @@ one resource: a retirement has just `secret`, and an enrolment just `operator`. 
 8, the entry's changes name the objects. For older entries, the names are read from `detail`.
 """
 
+import re
 from collections.abc import Iterator
+from typing import Final
 
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.secrets.value_marks import compared_names
 from strongroom.cluster.control.rules.services.attachments import described_resources
+from strongroom.cluster.protocol.audit_changes import TASK
 from strongroom.cluster.store.records.audit import AuditEntry
+
+_KIND_OF_VALUE: Final = {
+    "hook": "hook",
+    TASK: "node",
+    "member": "operator",
+    "waiting-member": "operator",
+}
+"""The settings whose values name another object, and the kinds of those objects."""
 
 
 def list_changed_objects(entry: AuditEntry) -> Iterator[str]:
@@ -32,10 +43,15 @@ def list_changed_objects(entry: AuditEntry) -> Iterator[str]:
 
 
 def list_involved_objects(entry: AuditEntry) -> Iterator[str]:
-    """Yield the objects that the entry's action only compared, attached or detached."""
+    """Yield the objects that the entry's action only involved, such as an attached secret."""
     if entry.action == Action.SECRET_COMPARE and entry.allowed:
         yield from (f"secret/{name}" for name in compared_names(entry.detail))
     yield from described_resources(entry)
+    if entry.reason.startswith("join-token/"):
+        yield entry.reason.partition(":")[0]
+    if entry.action.startswith("team.") and not entry.changes:  # "member bob: none -> use"
+        yield from (f"operator/{name}" for name in re.findall(r"\bmember (\S+): ", entry.detail))
     for change in entry.changes:
-        if change.setting == "hook":
-            yield from (f"hook/{name}" for name in (change.old, change.new) if name)
+        if kind := _KIND_OF_VALUE.get(change.setting):
+            values = filter(None, (change.old, change.new))
+            yield from (f"{kind}/{value.partition(':')[0]}" for value in values)  # "bob:use"

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.audit import AuditLogEntry, AuditVerdict
 
 def print_legend() -> None:
     """Print a note on the time zone, and on how to see more detail."""
-    legend = "Times are in UTC; `--format table` adds milliseconds and request ids."
+    legend = "Times are in UTC; `--format json` also has milliseconds and request ids."
     write_wrapped(Span(legend, Tone.FAINT))
 
 
@@ -21,7 +21,7 @@ def print_entries(entries: Iterable[AuditLogEntry], names: ManagerNames, *, fold
     """Print audit entries. With `folds`, one line replaces each run of routine entries."""
     for entry in fold_routine(entries) if folds else entries:
         if isinstance(entry, str):
-            write_wrapped(Span(f"({entry}; to see all, add `--format table`)", Tone.FAINT))
+            write_wrapped(Span(f"({entry}; to see all, add `--all`)", Tone.FAINT))
         else:
             _print_entry(with_names(entry, names))
 
@@ -38,7 +38,8 @@ def _print_entry(entry: AuditLogEntry) -> None:
         f"{times} times" if times > 1 else "",
         Span("" if is_address_shown else f"from {address}", Tone.FAINT),
         f"({entry['detail']})" if entry.get("detail") else "",
-        first=Span(f"{readable.exact_time(entry['at'])}  ", Tone.FAINT),
+        # With its zone, so that it can be given to --since, which assumes local time.
+        first=Span(f"{readable.exact_time(entry['at']).replace(' ', 'T')}Z  ", Tone.FAINT),
         indent="    ",
     )
     for line in describe_changes(entry):

@@ -29,6 +29,7 @@ import msgspec
 import structlog
 
 from strongroom.cluster.backup.authorities import load_signing_authority
+from strongroom.cluster.backup.file import Head
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
@@ -38,7 +39,7 @@ from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
 from strongroom.cluster.control.policy import Action, Resource, authorize
 from strongroom.cluster.control.rules.rights import waiting_rights
 from strongroom.cluster.engine.interface import Engine
-from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.host.system import Clock, Entropy, iso_time
 from strongroom.cluster.manager.recovery.suspending import (
     commit_in_batches,
     suspend_and_list_rights,
@@ -59,6 +60,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import root_key_id
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey, UnlockKey, create_seal_file
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
+from strongroom.cluster.store.records.audit import AuditChange
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     ManagerRecord,
@@ -151,7 +153,9 @@ class Restorer:
             try:
                 nodes, operators = _list_members(store.view)
                 await self._retain_root_key(store, backup.root_key)
-                reply, rights = await self._begin_incarnation(store, new, manager, request)
+                reply, rights = await self._begin_incarnation(
+                    store, new, manager, request, backup.cover.head
+                )
                 seal_key = await asyncio.to_thread(
                     create_seal_file, self.config.seal_file, self.unlock_key, contents, self.entropy
                 )
@@ -170,15 +174,20 @@ class Restorer:
         yield RestoredStore(contents, seal_key, target.started, store, response)
 
     async def _begin_incarnation(
-        self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
+        self,
+        store: SealedStore,
+        new: NewIncarnation,
+        manager: ManagerRecord,
+        request: Request,
+        head: Head,
     ) -> tuple[FirstOperator, list[Right]]:
         """Reset who has access to the restored store, and start its new history (incarnation).
 
         Only `manager` and one admin get access. The rights in the backup, such as team memberships,
         are suspended until an admin confirms them.
 
-        `request` is the admin's certificate request. Returns the issued certificate and the
-        suspended rights.
+        `request` is the admin's certificate request, and `head` the backup's header. Returns the
+        issued certificate and the suspended rights.
         """
         await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
@@ -203,7 +212,7 @@ class Restorer:
         await store.commit(Write(members))
         unlock_key = self._choose_unlock_key_entry(store.view)
         rights = await suspend_and_list_rights(store, self.clock.now_s(), unlock_key)
-        await new.begin_in(store, self._incarnation_write)
+        await new.begin_in(store, partial(self._incarnation_write, head))
         reply: FirstOperator = {
             "name": admin.id,
             "role": admin.role.value,
@@ -233,11 +242,15 @@ class Restorer:
         name = waiting_rights.choose_unlock_key_name(view, FIRST)
         return unlock_key_entry(name, half, self.clock.now_s(), LOCAL_ROOT.name)
 
-    def _incarnation_write(self, _view: View, steps: list[Step]) -> Write:
+    def _incarnation_write(self, head: Head, _view: View, steps: list[Step]) -> Write:
         detail = f"operator {self.operator} alone; what was written after the backup is lost"
         store, now = Resource("store"), self.clock.now()
         entry = authorize(LOCAL_ROOT, Action.BACKUP_RESTORE, store, now, detail)
-        return Write(tuple(steps), (entry,))
+        changes = (
+            AuditChange("store", "backup-time", None, iso_time(head.at)),
+            AuditChange("store", "backup-revision", None, head.revision),
+        )
+        return Write(tuple(steps), (msgspec.structs.replace(entry, changes=changes),))
 
 
 def _source_of(backup: OpenBackup) -> Callable[[], AsyncIterator[Sealed]]:

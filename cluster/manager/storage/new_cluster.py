@@ -19,9 +19,10 @@ import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.control.callers import serial_text
+from strongroom.cluster.control.callers import LOCAL_ROOT, serial_text
 from strongroom.cluster.control.issuing import bundle_response
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
+from strongroom.cluster.control.rules.rights.record_changes import with_changes
 from strongroom.cluster.host.durable import flush_directory
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.storage import engine_start
@@ -39,6 +40,7 @@ from strongroom.cluster.seal import unlock
 from strongroom.cluster.seal.keyring import Keyring, new_keyring
 from strongroom.cluster.store.key_epochs import bootstrap_store
 from strongroom.cluster.store.records import members
+from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
     AuthorityRecord,
@@ -48,6 +50,8 @@ from strongroom.cluster.store.records.cluster import (
 )
 from strongroom.cluster.store.records.kinds import Kind as RecordKind
 from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.sealed_store import SealedStore
+from strongroom.cluster.store.steps import Create, Write
 
 FOUNDING_MARK: Final = "founding"
 _SERVICE_IDS: Final = IdRange()
@@ -344,3 +348,11 @@ async def create_store(
         raise
     directory.end_founding()
     return FoundedStore(founding, seal_key, started)
+
+
+async def audit_founding(store: SealedStore, founding: Founding, now_s: float) -> None:
+    """Write the audit entry of `init`, which names the first admin, manager and unlock key."""
+    entry = AuditEntry(
+        at=now_s, caller=LOCAL_ROOT.name, action="cluster.init", resource="cluster", allowed=True
+    )
+    await store.commit(Write((), (with_changes(entry, map(Create, founding.records)),)))

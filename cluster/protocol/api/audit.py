@@ -51,7 +51,7 @@ class AuditLogEntry(TypedDict):
 
     Entries that were written in store format 8 or later have `changes` if they changed a setting,
     and `address` if the request came over the network. `node` is the name of the node whose id is
-    in `caller` or `resource`, unless the entry has a `delivery`.
+    in `caller` or `resource`, unless the entry has a `delivery`. A refusal can have a `reason`.
     """
 
     position: int | None
@@ -69,6 +69,7 @@ class AuditLogEntry(TypedDict):
     address: NotRequired[str]
     changes: NotRequired[list[AuditChange]]
     node: NotRequired[str]
+    reason: NotRequired[str]
 
 
 class AuditCheckpoint(TypedDict):

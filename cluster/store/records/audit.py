@@ -86,6 +86,8 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     changes: tuple[AuditChange, ...] = ()
     """What the action changed. Added in store format 8; `audit_limits` may shorten the list."""
+    reason: str = ""
+    """Why the request was refused, and with which token. Added in store format 8."""
     writes: tuple[tuple[bytes, int], ...] = ()
     """The engine key and generation (write counter) of each record that the action changed.
 

@@ -260,7 +260,7 @@ def open_shell(shell_class: type[Shell] = Shell) -> Iterator[Shell]:
     with (
         fix_host(),
         contextlib.ExitStack() as cleanup,
-        blocking_cluster(1, START_S) as (members, waits),
+        blocking_cluster(2, START_S) as (members, waits),
         waits.on_plain_sockets(),
         contextlib.closing(SimulatedCluster(members)) as cluster,
     ):

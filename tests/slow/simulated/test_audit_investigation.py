@@ -16,7 +16,7 @@ from tests.harness.simulation.processes import InProcessCommandLine, simulated_c
 
 SECTION = "audit#investigate-a-node"
 ID = re.compile(r"\b[a-z2-7]{26}\b")
-VARYING = re.compile(rf"{ID.pattern}|\d{{4}}-\d\d-\d\d \d\d:\d\d:\d\d|\d+\.\d+\.\d+\.\d+")
+VARYING = re.compile(rf"{ID.pattern}|\d{{4}}-\d\d-\d\d[ T]\d\d:\d\d:\d\d|\d+\.\d+\.\d+\.\d+")
 
 
 def add_admin(cluster, shell, name: str, by: str) -> Credential:
@@ -69,8 +69,14 @@ def test_only_a_terminal_without_a_filter_folds_routine_entries(incident) -> Non
     for verb in ("query", "tail -n 100"):
         folded = show(shell, f"audit {verb}")
         assert "rollout.update" not in folded
-        assert "of the managers; to see all, add `--format table" in folded
-        for flags in ("--format table", "--format json", "--since 1d", "--caller manager/m1"):
+        assert "of the managers; to see all, add `--all" in folded
+        for flags in (
+            "--all",
+            "--format table",
+            "--format json",
+            "--since 1d",
+            "--caller manager/m1",
+        ):
             assert "rollout.update" in show(shell, f"audit {verb} {flags}")
         assert "rollout.update" in shell.ok("audit", *verb.split())
     assert "rollout.update" in shell.ok("audit", "export", "-")

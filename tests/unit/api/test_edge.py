@@ -224,7 +224,9 @@ async def test_caller_without_a_certificate_can_evict_a_node_only_through_the_lo
 
     async def evicts(edge: type[Edge]) -> bool:
         routes = routes_cluster.exposure_routes(
-            edge(lab.store, lab.control.entropy), lab.cases.exposure, lab.cases.evictions
+            edge(lab.store, lab.control.entropy, lab.cases.refusals),
+            lab.cases.exposure,
+            lab.cases.evictions,
         )
         app = with_cluster(application("admin"), lambda: application("local", routes))
         return (await send_request(app, "POST", "/v1/nodes/n1/evict", b"{}")).status == 200

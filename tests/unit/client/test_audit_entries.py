@@ -82,3 +82,20 @@ def test_label_would_pass_for_another_change_if_it_were_not_quoted(monkeypatch) 
     assert "`" not in "".join(list_words("a=`strongroom node rm n1`"))
     monkeypatch.setattr(audit_entries, "_format_value", lambda _setting, value: value)
     assert "hook:" in list_words("a=b; hook: evil")
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (("health-cmd", "set", "removed"), "health-cmd removed"),
+        (("hook", "set", "removed"), "hook: set -> removed"),
+        (("name-reserved", "no", "yes"), "the name stays reserved"),
+    ],
+)
+def test_change_with_cryptic_values_is_put_into_words(change: tuple, words: str) -> None:
+    assert describe_changes(build_entry("service.update", ("secret/db", *change))) == [words]
+
+
+def test_recorded_query_shows_dates() -> None:
+    entry = build_entry("audit.read", detail="read since=1799025802.0 refused=True")
+    assert with_names(entry, MANAGERS)["detail"] == "read since=2027-01-04T01:23:22Z refused"

@@ -36,6 +36,7 @@ GATED_BY_THEIR_WRITER = {
     "audit.entries.delivered": FORMAT_3,
     "audit.entries.address": FORMAT_8,
     "audit.entries.changes": FORMAT_8,
+    "audit.entries.reason": FORMAT_8,
 }
 """Audit entries do not pass `check_writable`: the code that writes a field checks the format."""
 

@@ -14,7 +14,10 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.services import SecretReference, ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
-_VERBS: Final = ("attached", "detached", "changed", "rollback dropped")
+FORBIDDEN: Final = "may not use"
+MISSING: Final = "not found"
+"""These two begin the `detail` of a refused attempt to attach a secret or config."""
+_VERBS: Final = ("attached", "detached", "changed", "rollback dropped", FORBIDDEN, MISSING)
 _ACTIONS: Final = ("service.", "rollout.", "secret.remove", "config.remove")
 """The name prefixes of the audited actions that can change a service.
 
@@ -46,8 +49,8 @@ def describe_attachments(steps: Iterable[Step]) -> str:
 
 
 def described_resources(entry: AuditEntry) -> Iterator[str]:
-    """Yield the resources that `describe_attachments` named in an entry, such as `secret/db`."""
-    if not entry.allowed or not entry.action.startswith(_ACTIONS):
+    """Yield the resources that an entry attached, detached or refused, such as `secret/db`."""
+    if not entry.action.startswith(_ACTIONS):
         return
     for part in entry.detail.split("; "):
         verb, _, names = part.partition(": ")

@@ -10,6 +10,7 @@ from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.listing import ROWS
 from strongroom.cluster.protocol.api.audit import AuditLogEntry, read_audit
 from strongroom.cluster.protocol.api.managers import list_managers
+from strongroom.cluster.protocol.credential_texts import to_search_term
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 FILTERS: Final = ("request_id", "caller", "action", "resource")
@@ -25,6 +26,8 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
 
     This page has no live updates, because every read of the audit log adds an entry to the log.
     """
+    query = {name: to_search_term(name, text) for name, text in query.items()}
+    is_trimmed = False
     wanted = [(name, query[name]) for name in FILTERS if query.get(name)]
     if query.get("refused"):
         wanted.append(("refused", "true"))
@@ -47,7 +50,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
             cursor = None
             break
         entries += response["entries"]
-        cursor = response.get("next")
+        cursor, is_trimmed = response.get("next"), bool(response.get("checkpoint"))
         if entries or cursor is None:
             break
     flags = [word for name, value in wanted for word in _flag(name, value)]
@@ -57,6 +60,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
         "entries": [row if isinstance(row, str) else _make_row(row, names) for row in rows],
         "cursor": query.get("cursor", ""),
         "next": cursor,
+        "is_trimmed": is_trimmed,
         "line": commands.command("audit", "query", *flags),
     }
 

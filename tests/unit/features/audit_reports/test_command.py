@@ -119,6 +119,16 @@ def test_audit_verify_prints_its_verdict_and_exits_1_on_damage(
     assert "docs/how-to/audit.md#integrity" in done.err
 
 
+@pytest.mark.parametrize(
+    ("action", "advice"), [("node.evict", "node.remove"), ("secret.rotat", "`--action secret`")]
+)
+def test_query_for_an_action_without_entries_suggests_another(
+    run: Run, manager: Canned, context: Context, action: str, advice: str
+) -> None:
+    manager.on("GET /v1/audit", (200, {"entries": [], "next": None, "up_to": 0}))
+    assert advice in run("audit", "query", "--action", action).err
+
+
 def test_export_writes_a_new_file_and_a_signed_checkpoint(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:

@@ -178,6 +178,12 @@ def test_audit_search_without_matches_stops_after_five_requests(page: Browser, m
     assert "Older entries" in text
 
 
+def test_audit_page_says_that_it_does_not_search_archives(page: Browser, manager: Canned) -> None:
+    pages = ({"entries": [], "next": None, "checkpoint": end} for end in (None, {"number": 1}))
+    manager.on("GET /v1/audit", *((200, content) for content in pages))
+    assert ["audit archives" in page.get("/audit").text for _ in range(2)] == [False, True]
+
+
 def test_audit_page_explains_denied_permission(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/audit", (403, {"code": "permission_denied", "message": "no"}))
     response = page.get("/audit")
