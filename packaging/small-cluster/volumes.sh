@@ -23,8 +23,10 @@ list_used_volumes() {
     done
 }
 
+is_owned_by_host() { grep -qs '^host ' /run/strongroom-agent/volumes-owner; }
+
 list_containers_of_host() { # the running containers that have their files from an agent on the host
-    grep -qs '^host ' /run/strongroom-agent/volumes-owner || return 0
+    is_owned_by_host || return 0
     list_used_volumes | sed -n 's/^mounted \([^ ]*\) .*/\1/p' | sort -u | xargs
 }
 
@@ -32,6 +34,19 @@ refuse_volumes_of_host() {
     users=$(list_containers_of_host)
     [ -n "$users" ] && wants_agent_container || return 0
     fail "running containers ($users) have their secrets from the agent on the host, and a second agent would erase them; keep that installation, or move to this one: see docs/how-to/compose.md#switch-installations. If that agent is this cluster's node, add the line STRONGROOM_AGENTS=0 to $settings/.env. Nothing was changed"
+}
+
+count_agent_restarts() { docker inspect --format '{{.RestartCount}}' "$(container_of agent --all)"; }
+
+# While an agent runs on the host, ours ends at every start, but the manager still lists it as ready for a while.
+wait_for_takeover() {
+    is_owned_by_host && wants_agent_container || return 0
+    restarts=$(count_agent_restarts) deadline=$(($(date +%s) + start_timeout_s))
+    while is_owned_by_host; do
+        [ "$(count_agent_restarts)" -le $((restarts + 1)) ] && [ "$(date +%s)" -lt "$deadline" ] ||
+            fail "the manager runs, but its agent does not, probably because another one runs on the host; see \`$self compose logs agent\`. Stop that agent and repeat this command, or run \`$self stop\`"
+        sleep 1
+    done
 }
 
 wait_for_session() { # after an unlock, the agent needs some seconds to call again, and until then has no files to mount

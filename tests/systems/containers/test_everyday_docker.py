@@ -130,7 +130,7 @@ def test_old_password_is_not_revoked_while_the_container_cannot_be_restarted(sho
 
 
 def test_hooks_that_are_removed_as_the_manual_says_stay_away(shop):
-    shop.type(f"strongroom secret update {PASSWORD} --no-hook")
+    shop.type(f"strongroom secret update {PASSWORD} --no-rotate-every --no-hook")
     with shop.expect_no_disruption():
         shop.run_in_cluster_dir(*read_section_commands("small-cluster#remove-the-hooks"), START)
     assert "hook" not in shop.type(f"docker inspect {find_container('m1', CLUSTER)}")

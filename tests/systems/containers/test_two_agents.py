@@ -71,9 +71,14 @@ def test_agent_would_empty_the_other_installations_containers_without_the_note(h
 
 def test_agent_on_the_host_starts_once_no_running_container_uses_the_other_volumes(host):
     run_in_cluster_dir("strongroom backup create ~/small.backup", "docker stop app", STOP)
+    host.start_agent()
+    wait_until(lambda: host.ok(f"cat {NOTE}").startswith("host"), "the agent has started")
+    done = try_in_cluster_dir(START)
+    assert (done.returncode, "ready" in done.stdout) == (1, False), "its agent cannot run now"
+    assert "another one runs on the host" in done.stderr
+    run_in_cluster_dir(STOP)
     host.start_manager()
     host.unlock()
-    host.start_agent()
     host.ok(
         "docker volume create --driver strongroom other\n"
         "docker run -d --name other --network none --init -v other:/run/secrets"
