@@ -60,6 +60,8 @@ def with_names(entry: AuditLogEntry, managers: ManagerNames) -> AuditLogEntry:
         detail = "; ".join(part for part in detail.split("; ") if " -> " not in part)
         if changes[0]["setting"] == TASK:
             detail = ""  # only ids
+    if entry["action"] == "rotation.step":  # the hook's `retire` revokes the previous version
+        detail = detail.replace("told retire of version", "told to retire what preceded version")
     if entry["action"] == "audit.read":
         detail = _QUERY_TIME.sub(_format_query_time, detail).replace("refused=True", "refused")
     caller, resource = managers.insert_names(caller), managers.insert_names(resource)

@@ -11,7 +11,7 @@ commit, the transaction fails and `decide` is called again. Begin with `Requests
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -34,7 +34,7 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
+from strongroom.cluster.store.records.audit import AuditChange, AuditEntry, RequestRecord
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -75,6 +75,13 @@ class RequestContext:
     """For a dry run, a list that collects the steps that would be committed. Otherwise None."""
     skips_barrier: bool = False
     """Whether the view may lack changes that were acknowledged before the request began."""
+    options: tuple[tuple[str, str], ...] = ()
+    """The caller's choices that no record shows, as (setting, value), for the audit log."""
+
+    def with_option(self, setting: str, value: str | bool) -> "RequestContext":
+        """Return this context with one more option for the audit log, unless `value` is false."""
+        option = (setting, "yes" if value is True else str(value))
+        return replace(self, options=(*self.options, option)) if value else self
 
 
 @dataclass(frozen=True, slots=True)
@@ -353,6 +360,9 @@ class _Attempt:
             describe_changes(changes, entries[0].resource),
         )
         details = ("; ".join(filter(None, detail_parts)), *decision.further_details)
+        for setting, value in self._context.options:
+            name = changes[0].object if changes else entries[0].resource
+            changes.append(AuditChange(name, setting, None, value))
         shares = divide_changes(changes, [entry.resource for entry in entries[: len(details)]])
         request_id = self._context.request_id
         return tuple(

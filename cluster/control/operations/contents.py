@@ -147,7 +147,8 @@ class Contents(Generic[R, Metadata]):
                 response["absent_labels"] = absent
             return Decision([Replace(stored, after)], response)
 
-        return await self._requests.run_once(context, self._kind.to_label, resources, decide)
+        audited = context.with_option("keep-services", body.keep_services)
+        return await self._requests.run_once(audited, self._kind.to_label, resources, decide)
 
     def list(
         self,

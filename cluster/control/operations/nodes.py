@@ -46,6 +46,7 @@ from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol import ids
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.api.exposure import Eviction, EvictionReport, SecretOutcome
+from strongroom.cluster.protocol.audit_changes import EVICTED_NODE
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, NodeNotFound
 from strongroom.cluster.protocol.labels import changed_labels, without_labels
 from strongroom.cluster.store.records.kinds import Kind
@@ -252,7 +253,8 @@ class Evictions:
         Raises NodeNotFound and the store's errors. After an error, call this again to finish the
         eviction.
         """
-        node_id = await self._ensure_evicted(context, name)
+        audited = context.with_option("evict", value=True).with_option("rotate", body.rotate)
+        node_id = await self._ensure_evicted(audited, name)
         try:
             while lost_exposure.unstored_receipts(self.requests.store.view, node_id, self.reported):
                 await self._store_reported(node_id)
@@ -275,7 +277,8 @@ class Evictions:
         # After the barrier the view has every receipt that other managers committed.
         await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
-        failed = await self._start_rotations(context, held)
+        name = _name_of(self.requests.store.view, node_id)
+        failed = await self._start_rotations(context.with_option(EVICTED_NODE, name), held)
         await asyncio.sleep(0)
         view, now_s = self.requests.store.view, self.requests.clock.now_s()
         outcomes = eviction_report.eviction_outcomes(view, held, now_s, failed)
@@ -425,7 +428,7 @@ def rotation_context(context: RequestContext, secret: SecretRecord) -> RequestCo
     the secret's id, so a retry gets the same id.
     """
     request_id = _derive_id("evict-rotate", context.request_id, secret.id)
-    return RequestContext(context.principal, request_id, context.digest)
+    return RequestContext(context.principal, request_id, context.digest, options=context.options)
 
 
 def _derive_id(*parts: str) -> str:

@@ -98,6 +98,7 @@ class Teams:
             return Decision(steps, {**_team_response(team), **remaining})
 
         resource = Resource(Kind.TEAM.value, name[:64])
+        context = context.with_option("keep-services", body.keep_services)
         return await self._requests.run_once(context, Action.TEAM_UPDATE, resource, decide)
 
     async def remove(
@@ -129,6 +130,7 @@ class Teams:
             return Decision(steps, removed)
 
         resource = Resource(Kind.TEAM.value, name[:64])
+        context = context.with_option("keep-services", keep_services)
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)
 
     def list(self, principal: Principal) -> api.TeamList:

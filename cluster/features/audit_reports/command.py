@@ -317,6 +317,10 @@ def _query(args: Namespace) -> None:
             )
         if args.resource and "/" not in args.resource:
             advice = "write an object with its kind, such as secret/NAME or service/NAME"
+        elif args.resource.startswith("token/"):
+            advice = "the kind of a token is join-token, as in join-token/ID"
+        if args.request_id:
+            advice = "a refusal has no request id in the log; find it with --refused"
         if args.refused:
             advice = f"a refusal can take about 15 seconds to appear; {advice}"
         warn(f"no entry matches; {advice}")

@@ -12,12 +12,13 @@ from typing import Final
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.secrets.value_marks import compared_names
 from strongroom.cluster.control.rules.services.attachments import described_resources
-from strongroom.cluster.protocol.audit_changes import TASK
+from strongroom.cluster.protocol.audit_changes import EVICTED_NODE, TASK
 from strongroom.cluster.store.records.audit import AuditEntry
 
 _KIND_OF_VALUE: Final = {
     "hook": "hook",
     TASK: "node",
+    EVICTED_NODE: "node",
     "member": "operator",
     "waiting-member": "operator",
 }

@@ -99,3 +99,25 @@ def test_renewals_of_a_node_have_its_address(incident) -> None:
     found = show(shell, "audit query --caller node/n1")
     assert "node/n1 service.certificate service/red from 127.0.0.1" in found
     assert "node/n1 node.renew node/n1 from 127.0.0.1" in found
+
+
+def test_log_shows_that_a_check_of_services_was_overridden(incident) -> None:
+    _, shell = incident
+    shell.ok("team", "create", "pay")
+    shell.ok("team", "update", "pay", "--grant", "env=shared:use")
+    assert "keep-services" not in show(shell, "audit query --resource team/pay")
+    shell.ok("team", "update", "pay", "--no-grant", "env=shared", "--keep-services")
+    shell.ok("secret", "label", "db", "env=prod", "--keep-services")
+    for resource in ("team/pay", "secret/db"):
+        assert "keep-services: yes" in show(shell, f"audit query --resource {resource}")
+
+
+def test_eviction_differs_from_a_removal_and_leads_to_the_rotations_that_it_started(incident):
+    _, shell = incident
+    shell.ok("secret", "update", "db", "--generate", "password")
+    shell.run("node", "evict", "n9", "--rotate", "--detach")
+    shell.ok("node", "rm", "--force", "n1")
+    evicted, removed = show(shell, "audit query --action node.remove").split("node.remove")[1:]
+    assert "evict: yes; rotate: yes" in " ".join(evicted.split())
+    assert "evict" not in removed
+    assert "secret.rotate secret/db" in show(shell, "audit query --resource node/n9")

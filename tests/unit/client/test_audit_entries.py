@@ -99,3 +99,8 @@ def test_change_with_cryptic_values_is_put_into_words(change: tuple, words: str)
 def test_recorded_query_shows_dates() -> None:
     entry = build_entry("audit.read", detail="read since=1799025802.0 refused=True")
     assert with_names(entry, MANAGERS)["detail"] == "read since=2027-01-04T01:23:22Z refused"
+
+
+def test_new_version_is_not_said_to_be_retired() -> None:
+    entry = build_entry("rotation.step", detail="r: hook db is told retire of version 2")
+    assert with_names(entry, MANAGERS)["detail"].endswith("to retire what preceded version 2")

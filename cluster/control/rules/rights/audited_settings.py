@@ -61,6 +61,11 @@ def _show_generator(generator: str) -> Shown:
     return _hide(generator) if is_format(generator) else _show(generator)
 
 
+def _show_failure(error: str) -> Shown:
+    """Return the step and the kind of a hook's failure, without a cause that may quote a server."""
+    return _show(":".join(error.partition(";")[0].split(":")[:2]))
+
+
 def _show_levels(levels: Mapping[str, members.Level]) -> Shown:
     return {name: f"{name}:{level}" for name, level in levels.items()}
 
@@ -139,7 +144,11 @@ SETTINGS: Final[Mapping[type[msgspec.Struct], tuple[Setting, ...]]] = {
         *_plain("length hook"),
         Setting("every_s", "rotate-every", lambda every_s: _show(every_s or None)),
     ),
-    secrets.RotationRecord: (_GENERATOR, *_plain("length hook overlap_s on_failure version step")),
+    secrets.RotationRecord: (
+        _GENERATOR,
+        *_plain("length hook overlap_s on_failure version step"),
+        Setting("error", "error", _show_failure),
+    ),
     secrets.ConfigRecord: (
         _LABELS,
         Setting("template", "template-secret"),

@@ -69,7 +69,7 @@ EXCLUDED_FIELDS = {
         "RolloutRecord": "targets finished_at superseded_by reason policy before_version "
         "before_spec_number held_specs canary_passed rested_since back_spec_number steps "
         "patience_s",
-        "RotationRecord": "attempts next_try_at error rollout finished_at login exposed_at",
+        "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
         "RotationSchedule": "next_at",
         "SecretRecord": "next_number other_passwords",
         "SecretVersion": "warned left_turn taken_back",

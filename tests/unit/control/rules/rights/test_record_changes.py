@@ -154,3 +154,11 @@ def test_each_entry_of_a_write_gets_the_changes_of_its_own_object() -> None:
         (first, other),
         (second,),
     ]
+
+
+def test_failure_of_a_hook_is_listed_without_what_the_server_said():
+    rotation = secrets.RotationRecord(
+        id="r", secret_id="s", name="db", generator="hex", previous=1, started_at=0.0, started_by=""
+    )
+    failed = replace(rotation, error=f"prepare: the hook was not reached: {CANARY}; see a page")
+    assert compare(rotation, failed) == [("error", None, "prepare: the hook was not reached")]
