@@ -79,6 +79,8 @@ def test_agent_on_the_host_starts_once_no_running_container_uses_the_other_volum
     run_in_cluster_dir(STOP)
     host.start_manager()
     host.unlock()
+    file = "/run/strongroom-agent/secrets/other/key"
+    wait_until(lambda: host.run(f"test -s {file}").returncode == 0, "the agent has its files")
     host.ok(
         "docker volume create --driver strongroom other\n"
         "docker run -d --name other --network none --init -v other:/run/secrets"
