@@ -311,7 +311,7 @@ def _query(args: Namespace) -> None:
         advice = "for examples of callers and actions, see `strongroom audit tail`"
         if args.action in {"node.evict", "node.drain", "node.activate"}:
             advice = "an eviction has the action node.remove, and a drain or its end node.update"
-        elif "." in args.action:
+        elif "." in args.action and not (args.resource or args.caller):
             advice = (
                 f"check the action's name: `--action {args.action.partition('.')[0]}` lists more"
             )
@@ -320,7 +320,7 @@ def _query(args: Namespace) -> None:
         elif args.resource.startswith("token/"):
             advice = "the kind of a token is join-token, as in join-token/ID"
         if args.request_id:
-            advice = "a refusal has no request id in the log; find it with --refused"
+            advice = "refusals, reads, backups and joins have no request id; search by --caller"
         if args.refused:
             advice = f"a refusal can take about 15 seconds to appear; {advice}"
         warn(f"no entry matches; {advice}")

@@ -46,7 +46,7 @@ class AuditChange(TypedDict):
 class AuditLogEntry(TypedDict):
     """One entry in the audit log.
 
-    Identical refused requests can share an entry, and `count` says how many there were. `position`
+    Similar refused requests can share an entry, and `count` says how many there were. `position`
     is the entry's place in the log, or null if the entry was read from an export file.
 
     Entries that were written in store format 8 or later have `changes` if they changed a setting,
