@@ -42,11 +42,11 @@ count_agent_restarts() { docker inspect --format '{{.RestartCount}}' "$(containe
 wait_for_takeover() {
     is_owned_by_host && wants_agent_container || return 0
     restarts=$(count_agent_restarts) deadline=$(($(date +%s) + start_timeout_s))
-    while is_owned_by_host; do
-        [ "$(count_agent_restarts)" -le $((restarts + 1)) ] && [ "$(date +%s)" -lt "$deadline" ] ||
-            fail "the manager runs, but its agent does not, probably because another one runs on the host; see \`$self compose logs agent\`. Stop that agent and repeat this command, or run \`$self stop\`"
+    while is_owned_by_host && [ "$(count_agent_restarts)" -le $((restarts + 1)) ] && [ "$(date +%s)" -lt "$deadline" ]; do
         sleep 1
     done
+    ! is_owned_by_host || [ "$(count_agent_restarts)" = "$restarts" ] ||
+        fail "the manager runs, but its agent does not, probably because another one runs on the host; see \`$self compose logs agent\`. Stop that agent and repeat this command, or run \`$self stop\`"
 }
 
 wait_for_session() { # after an unlock, the agent needs some seconds to call again, and until then has no files to mount
