@@ -39,7 +39,7 @@ def _print_entry(entry: AuditLogEntry) -> None:
         Span("" if is_address_shown else f"from {address}", Tone.FAINT),
         f"({entry['detail']})" if entry.get("detail") else "",
         # With its zone, so that it can be given to --since, which assumes local time.
-        first=Span(f"{readable.exact_time(entry['at']).replace(' ', 'T')}Z  ", Tone.FAINT),
+        first=Span(f"{readable.exact_time(entry['at'])}Z  ", Tone.FAINT),
         indent="    ",
     )
     for line in describe_changes(entry):
