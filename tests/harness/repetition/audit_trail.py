@@ -24,7 +24,6 @@ NO_CHANGES = {
     "audit checkpoint": ("audit.read", "only reads"),
     "audit export": ("audit.read", "only reads"),
     "backup create": ("backup.create", "only reads"),
-    "backup restore": ("backup.restore", "replaces the whole store"),
     "store migrate": ("store.migrate", "copies the whole store"),
     "store recover-quorum": ("quorum.recover", "rebuilds the whole store"),
     "key rotate": ("key.rotate", "changes only the keyring, which is no record"),
@@ -39,6 +38,7 @@ NO_CHANGES = {
 UNNAMED = {
     "backup key create": "recovery-key/",
     "backup lost --rotate": "rotation/session",
+    "backup restore": "store",
     "ca rotate": "authority/workload-",
     "ca update": "cluster",
     "image": "image-signature/",
@@ -61,6 +61,7 @@ _NO_SETTINGS = {
     "token-file", "unlock-key-file", "yes",
     "name", "node", "service", "ssh-key", "user",  # these choose the object
     "give-up", "rollback", "rotate", "templates",  # these choose the action
+    "engine", "new-authorities", "new-unlock-key-file",  # a restore lists only its backup
     "reader-password-file",  # a secret value is never compared
 }  # fmt: skip
 _SETTING_OF = {"remove": "label", "to": "version"}

@@ -28,12 +28,16 @@ REPORT = "stored data of kind secret failed its integrity check (map)"
 def cluster() -> Iterator[RunningCluster]:
     """A cluster where service `web` uses the secret `map`, and service `api` uses the secret `key`.
 
-    Many labels make `map` the largest record, so tests can find it in the encrypted store.
+    Labels and versions make `map` the largest record, so tests can find it in the encrypted store.
     """
     with running_cluster(managers=3, agents=1, engine="etcd") as running:
         shell = open_admin_shell(running)
-        labels = (f"--label={number:064}={number:0128}" for number in range(32))
-        shell.ok("secret", "create", "map", "-", *labels, stdin=b"map")
+        running.create_secret("map", b"map")
+        labels = [f"{number:064}={number:0128}" for number in range(32)]
+        for first in range(0, 32, 4):  # the audit entry of a single change would be larger
+            shell.ok("secret", "label", "map", *labels[first : first + 4])
+        for _ in range(10):  # the stored response of the last change has all labels too
+            running.ok("POST", "/v1/secrets/map/versions", b"map")
         running.create_secret("key", b"first")
         running.create_service("web", 23_001, "map")
         running.create_service("api", 23_002, "key")

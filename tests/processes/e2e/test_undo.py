@@ -122,7 +122,9 @@ def test_wrong_update_label_and_drain_are_undone(machine: Machine) -> None:
         type_command(machine, repair)
         wait_for_file(machine, b"good")
     machine.ok("strongroom node update n3 --label-rm zone")
-    assert "zone: 'a' -> none" in type_command(machine, f"{node_log} | tail -n 1")
+    assert "zone: 'a' -> none" in type_command(
+        machine, f"{node_log} | grep node.update | tail -n 1"
+    )
 
     machine.ok("strongroom secret label db team=blue")
     assert "team: 'red' -> 'blue'" in type_command(machine, secret_log)

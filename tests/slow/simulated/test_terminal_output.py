@@ -73,7 +73,9 @@ UNTRIED = {"key unlock verify", "sign-on show"}
 """Read commands that are not tested here. `key unlock verify` prints only a sentence. `sign-on
 show` needs an identity provider, and has the layout of `context show`."""
 SET_UP = (
+    f"node drain {NODE}",
     "secret import .env --service shop",
+    f"node activate {NODE}",
     "secret create db --generate password --rotate-every 30d --label team=shop",
     "config create nginx.conf .env",
     "service create web --secret db --config nginx.conf --global",
@@ -110,13 +112,15 @@ def shell() -> Iterator[Shell]:
     """Yield an admin's shell for a simulated cluster that gives commands plenty to print. It has 40
     imported secrets, a paused rollout and an evicted node.
     """
-    with simulated_cluster(agents=1) as cluster:
+    with simulated_cluster() as cluster:
+        for name in (NODE, "n1"):
+            cluster.add_agent(name=name)
+        # A rollout begins with the lowest id, and stays paused only if the other node remains.
+        assert cluster.node("n1")["id"] < cluster.node(NODE)["id"], "swap the two names above"
         shell = open_admin_shell(cluster, Shell)
         shell.env = {key: shell.env[key] for key in ("HOME", "XDG_CONFIG_HOME")}
         (shell.home / ".env").write_text("".join(f"PAYMENT_PASSWORD_{n}={n}\n" for n in range(40)))
-        shell.ok(*SET_UP[0].split())
-        cluster.add_agent(name=NODE)
-        for line in SET_UP[1:]:
+        for line in SET_UP:
             shell.ok(*line.split())
         (paused,) = (
             rollout["id"] for rollout in shell.json("rollout", "ls") if rollout["spec_number"] == 2
