@@ -57,7 +57,9 @@ def test_manual_leads_from_a_node_to_its_token_its_creator_and_who_made_them_an_
     output = ""
     for command, printed in steps:
         # The reader copies the token's id from the previous output.
-        output = show(shell, ID.sub(lambda _, last=output: ID.findall(last)[-1], command))
+        output = show(
+            shell, re.sub(r"\bID\b", lambda _, last=output: ID.findall(last)[-1], command)
+        )
         assert VARYING.sub("*", output) == VARYING.sub("*", printed)
     by_temp, received = (show(shell, command) for command in read_page_commands(SECTION)[3:])
     assert "token.create" in by_temp
