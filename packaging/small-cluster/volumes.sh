@@ -59,7 +59,8 @@ wait_for_session() { # after an unlock, the agent needs some seconds to call aga
 
 warn_about_emptied_containers() {
     emptied=$(list_used_volumes | while read -r mount name volume; do
-        { [ "$mount" != erased ] && docker volume inspect "$volume" >/dev/null 2>&1; } || echo "$name"
+        # Inspect first: only then does Docker forget a volume that the agent lacks, and let it be created again.
+        { docker volume inspect "$volume" >/dev/null 2>&1 && [ "$mount" != erased ]; } || echo "$name"
     done | sort -u | xargs)
     [ -n "$emptied" ] || return 0
     waits_for_admission || wait_for_session
