@@ -15,6 +15,8 @@ from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _SIZE = 60_000
 _LABELS = 32
+_PARTS = 4
+_ROTATIONS = 8
 _TIMEOUT_S = 10.0
 
 
@@ -31,8 +33,9 @@ def damage_record(lab: Lab, kind: str) -> Facts:
     """
     file = lab.value_file("harbour-map")
     file.touch(0o600)
-    flags = ENLARGEMENTS[kind](file)
-    lab.shell.run("strongroom", "secret", "create", "harbour-map", str(file), *flags)
+    later = ENLARGEMENTS[kind](file)
+    for verb, *words in (["create", str(file)], *later):
+        lab.shell.run("strongroom", "secret", verb, "harbour-map", *words)
     if lab.storage.engine == "sqlite":
         _damage_largest_row(lab)
     else:
@@ -40,22 +43,27 @@ def damage_record(lab: Lab, kind: str) -> Facts:
     return {"kind": kind}
 
 
-def _large_value(file: Path) -> list[str]:
+def _large_value(file: Path) -> list[list[str]]:
     file.write_text(secrets.token_hex(_SIZE // 2))
     return []
 
 
-def _many_labels(file: Path) -> list[str]:
+def _many_labels(file: Path) -> list[list[str]]:
+    """Add the labels in parts, because one audit entry for all would be the largest record.
+
+    The stored response of the last part has all labels too, so versions make up the difference.
+    """
     file.write_text("here be dragons")
     labels = [f"{number:0>64}={secrets.token_hex(64)}" for number in range(_LABELS)]
-    return [word for label in labels for word in ("--label", label)]
+    parts = (labels[first::_PARTS] for first in range(_PARTS))
+    return [*(["label", *part] for part in parts), *[["rotate", str(file)]] * _ROTATIONS]
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
 """The functions that make a record unusually large, by kind of record.
 
-`damage_record` finds its encrypted target by size. Each function prepares a `secret create`
-command: it writes the value's file, and returns extra flags.
+`damage_record` finds its encrypted target by size. Each function writes the value's file, and
+returns the verb and the arguments of each `secret` command that follows `secret create`.
 """
 
 
