@@ -110,7 +110,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--new-unlock-key-file",
         metavar="FILE",
         help="with a recovery key or --new-authorities: write the new unlock key of the cluster to "
-        "this new file (0600), best on a removable disk",
+        "this new file (0600), best on a removable disk; - is standard output",
     )
     restore.add_switch(
         "--new-authorities",
@@ -354,6 +354,7 @@ def _restore(args: Namespace) -> None:
         credential_text,
         read_credential,
         read_unlock_key,
+        show_once,
         signing_request,
     )
     from strongroom.cluster.client.enrolment import keep
@@ -379,13 +380,15 @@ def _restore(args: Namespace) -> None:
     else:
         old_key = credential_text(read_unlock_key(args.unlock_key_file), "unlock key")
     unlock_key = old_key
-    with ReservedFile(args.new_unlock_key_file) if has_new_key else nullcontext() as reserved:
+    has_key_file = has_new_key and args.new_unlock_key_file != "-"
+    with ReservedFile(args.new_unlock_key_file) if has_key_file else nullcontext() as reserved:
         with backup_files(args.files) as paths:
             send_backup(args.admin_socket, paths, args.engine)
-        if reserved is not None:
+        if has_new_key:
             request = admin.generate_unlock_key(engine=args.engine)
             unlock_key = admin_socket.send(args.admin_socket, request)["unlock_key"]
-            reserved.write(SecretBytes(unlock_key.encode()))
+            keep_key = show_once if reserved is None else reserved.write
+            keep_key(SecretBytes(unlock_key.encode()))
     key_pem = files.pending_key(name)
     body = admin.RestoreRequest(
         unlock_key=unlock_key,
@@ -405,7 +408,7 @@ def _restore(args: Namespace) -> None:
             else:
                 _show_step(line.get("step", ""))
     except ClusterError as error:
-        if has_new_key:
+        if has_key_file:
             remove_unused_key(args.admin_socket, args.new_unlock_key_file, error)
         raise
     output.clear_progress()

@@ -42,11 +42,14 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
     was made. `context` is the name of the new context for the restored cluster.
     """
     CLUSTER_FLAG.set(choose_flag_for_new(context))
-    say(f"the cluster of {as_of} is restored")
-    say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
-    if args.new_unlock_key_file is not None:
+    tell(args, f"the cluster of {as_of} is restored")
+    tell(
+        args,
+        f"you are operator {args.operator} (admin), and the only one; context {context} is ready",
+    )
+    if args.new_unlock_key_file not in {None, "-"}:
         advice = advise_moving_key(args.new_unlock_key_file)
-        say(f"the new unlock key is in {args.new_unlock_key_file}: {advice}")
+        tell(args, f"the new unlock key is in {args.new_unlock_key_file}: {advice}")
     say("the root key is new, and no other unlock keys or recovery keys are valid now")
     warn(
         "the printed commands may include nodes, operators and keys that were removed after the "

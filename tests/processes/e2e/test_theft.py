@@ -93,6 +93,8 @@ def test_cluster_restored_after_a_theft_refuses_stolen_credentials_but_keeps_its
         restore, trust, on_node, rotate, *rest = _list_documented_commands()
 
         printed = _run_command(admin, restore, new, agent)
+        assert printed.startswith("SRUNLK-")
+        assert not (admin.home / "-").exists(), "the new unlock key must reach no disk"
         assert f"strongroom-agent trust --token-file n1.trust.token --manager {new.join}" in printed
         for line in printed.splitlines():
             if line.startswith("  strongroom "):
