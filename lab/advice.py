@@ -34,14 +34,14 @@ def advise(reasons: Collection[str], storage: Storage, arguments: str) -> str:
     if any(reason.startswith(NEEDS_DOWNLOAD) for reason in others):
         if is_in_image:
             return f"run `{with_make}` in a clone, on Linux with a network"
-        return f"make sure that pip can download packages, and run `{_format_rerun(arguments)}`"
+        return f"make sure that pip can download packages, and run `{format_rerun(arguments)}`"
     if others and (is_in_image or not others <= _NEED_ROOT or not _can_sudo_help()):
         if NEEDS_CAPTURE in others:  # the lab's container lacks that capability too
             return f"run `sudo {with_make}` in a clone, on Linux outside a container"
         return _advise_docker(arguments)
     if NEEDS_THREE_MANAGERS in reasons and storage.etcd_state != "present":
         return _advise_getting_etcd(storage, arguments, as_root=bool(others))
-    return f"run `{_format_rerun(arguments, as_root=bool(others))}`"
+    return f"run `{format_rerun(arguments, as_root=bool(others))}`"
 
 
 def _advise_docker(arguments: str) -> str:
@@ -58,7 +58,7 @@ def _advise_getting_etcd(storage: Storage, arguments: str, *, as_root: bool) -> 
     steps = advise_installing("etcd", "etcd-server")
     if _APT.exists() and _SYSTEMD.exists():  # the package starts an etcd that every user can access
         steps += f" and `{'sudo ' if os.geteuid() else ''}systemctl disable --now etcd`"
-    return f"{steps}, and then run `{_format_rerun(arguments, as_root=as_root)}`"
+    return f"{steps}, and then run `{format_rerun(arguments, as_root=as_root)}`"
 
 
 def advise_installing(package: str, on_debian: str) -> str:
@@ -75,7 +75,7 @@ def _can_sudo_help() -> bool:
     return os.geteuid() != 0 and not is_private
 
 
-def _format_rerun(arguments: str, *, as_root: bool = False) -> str:
+def format_rerun(arguments: str, *, as_root: bool = False) -> str:
     command = installation.format_command(arguments, as_root=as_root)
     if command.startswith("strongroom ") and not shutil.which("strongroom"):  # an inactive venv
         return f"{shlex.quote(str(installation.find_programs()))}/{command}"

@@ -21,7 +21,7 @@ from typing import NoReturn
 
 from strongroom.cluster.client.lab_container import format_docker_exec
 from strongroom.cluster.client.output import ExitCode
-from strongroom.lab.advice import advise
+from strongroom.lab.advice import advise, format_rerun
 from strongroom.lab.machine import ports
 from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
 from strongroom.lab.machine.installation import find_manual_page, is_started_by_make
@@ -203,7 +203,7 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
     if scenario.next_task:
         lab.narrator.say(
             f"""Next, solve the first exercise. When this lab has ended, run
-            `strongroom lab task {scenario.next_task}`."""
+            `{format_rerun(f"task {scenario.next_task}")}`."""
         )
     if options.stays:
         _stay_up(lab)
@@ -241,7 +241,9 @@ def _run_step(
     if reasons := _list_reasons(lab.narrator.observations[earlier:]):
         if step.expected:
             lab.narrator.say(f"Expected result: {step.expected}")
-        lab.narrator.say(f"To see the rest, {advise(reasons, lab.storage, scenario.arguments)}.")
+        if not condensed:  # the tour says it at its beginning and its end
+            remedy = advise(reasons, lab.storage, scenario.arguments)
+            lab.narrator.say(f"To see the rest, {remedy}.")
     if sequel := step.sequel:
         lab.narrator.continue_step(sequel.title, sequel.choose_text(lab.capabilities, lab.storage))
         _run_step(lab, scenario, sequel, predictions, condensed=condensed)

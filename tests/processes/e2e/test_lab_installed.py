@@ -13,7 +13,7 @@ from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.training.lab_account import ORDINARY, ROOT, Account, install_lab, lab_account
-from tests.harness.training.tour import find_screen_faults, list_named_ideas, split_steps
+from tests.harness.training.tour import find_screen_faults, list_named_ideas
 
 pytestmark = pytest.mark.needs_root
 
@@ -69,8 +69,8 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     assert lab.returncode == NOT_SHOWN, seen
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [6, 6, 4]
     assert list_named_ideas(seen) == set(Idea)
-    for screen in split_steps(seen):
-        assert ("To see the rest" in screen) is ("NOT SHOWN" in screen), screen
+    assert "To see everything" in seen
+    assert "To see the rest" not in seen, "the remedy is not repeated after each step"
     assert "unshare" not in seen
     assert account.find_leftovers() == []
 
