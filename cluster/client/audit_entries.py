@@ -16,6 +16,7 @@ from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.protocol.api.audit import AuditChange, AuditLogEntry
 from strongroom.cluster.protocol.audit_changes import CUT, EXISTS, TASK
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.printable import quote_as_text
 
 _ROUTINE: Final = frozenset(
@@ -35,7 +36,7 @@ def fold_routine(entries: Iterable[AuditLogEntry]) -> Iterator[AuditLogEntry | s
             yield from run
         else:
             count = sum(1 for _ in run)
-            yield f"{count:,} routine {'entry' if count == 1 else 'entries'} of the managers"
+            yield f"{counted(count, 'routine entry')} of the managers"
 
 
 def _is_routine(entry: AuditLogEntry) -> bool:

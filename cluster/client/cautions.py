@@ -14,6 +14,7 @@ from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 from strongroom.cluster.protocol.api.rotations import RotationStarted, ScheduleChanged
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 from strongroom.cluster.protocol.lockouts import describe_lockout
+from strongroom.cluster.protocol.plurals import counted
 
 
 def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
@@ -190,6 +191,6 @@ def describe_wipe(exposure: NodeExposure) -> str:
     if held == 0:
         return "no file is recorded as still on it; whether its agent wiped any is not known"
     return (
-        f"its agent has not reported a wipe: it may keep {held} {'file' if held == 1 else 'files'} "
+        f"its agent has not reported a wipe: it may keep {counted(held, 'file', separator='')} "
         "until it contacts a manager, or until their lease ends"
     )

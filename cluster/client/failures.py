@@ -9,7 +9,7 @@ import errno
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.output import ExitCode, complain
+from strongroom.cluster.client.output import ExitCode, complain, person_reads_errors
 from strongroom.cluster.host.platform import explain_missing_module
 from strongroom.cluster.host.tracebacks import describe_failure, request_report
 from strongroom.cluster.protocol import errors
@@ -20,6 +20,7 @@ _EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
     (errors.Unavailable, ExitCode.UNAVAILABLE),
     (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
+_MISTAKES: Final = (errors.InvalidRequest, errors.NotFound, errors.Conflict)
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
 """The errno values for ordinary failures of reading or writing a stream, such as a full disk.
 
@@ -113,6 +114,9 @@ def _local_advice(admin_socket: str) -> str:
 def _with_notes(error: Exception, message: str) -> str:
     """Return `message` followed by the notes of `error`, such as the failed request's id."""
     notes = getattr(error, "__notes__", ())
+    if isinstance(error, _MISTAKES) and person_reads_errors():
+        # The id finds a request in the manager's log, which says no more about a user's mistake.
+        notes = [note for note in notes if not note.startswith("request ")]
     return f"{message} ({'; '.join(notes)})" if notes else message
 
 

@@ -4,11 +4,11 @@ Managers before 0.5.0 describe a problem only in the single text field `why`, wh
 unchanged.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEV_MANAGER
-from strongroom.cluster.protocol.api.status import ClusterSummary, Finding
+from strongroom.cluster.protocol.api.status import ClusterSummary, Finding, Fix
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
 from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
@@ -21,10 +21,11 @@ _FOR_PRODUCTION: Final = frozenset({Code.TOO_FEW_MANAGERS, Code.BACKUP_DUE, Code
 def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
     """Return the status findings to display, and a note if some are hidden (otherwise "").
 
-    Only `strongroom dev` hides findings. Its cluster is deliberately weak: for example, it has one
-    manager and no backup. A newcomer could not act on warnings about that.
+    The findings about one failed change become one. Only `strongroom dev` hides findings. Its
+    cluster is deliberately weak: for example, it has one manager and no backup. A newcomer could
+    not act on warnings about that.
     """
-    findings = status["findings"]
+    findings = _merge_by_change(status["findings"])
     managers = [manager.get("name") for manager in status["managers"]]
     if not get_dev_directory() or managers != [DEV_MANAGER]:
         return findings, ""
@@ -33,6 +34,33 @@ def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
         "This cluster is temporary, so advice for production is left out; see "
         "`strongroom status --format table`."
     )
+
+
+def _merge_by_change(findings: Iterable[Finding]) -> list[Finding]:
+    """Merge the findings that one failed change has caused, so that it counts as one problem.
+
+    A wrong value crashes each service that uses it, and also pauses its rollout. All those findings
+    offer the same rollback.
+    """
+    groups: dict[str | int, list[Finding]] = {}
+    for place, finding in enumerate(findings):
+        commands = (fix["command"] for fix in finding.get("fixes") or ())
+        rollback = next((line for line in commands if line.split()[2:3] == ["rollback"]), None)
+        groups.setdefault(rollback or place, []).append(finding)
+    return [_merge(group) if group[1:] else group[0] for group in groups.values()]
+
+
+def _merge(group: Sequence[Finding]) -> Finding:
+    fixes: dict[str, Fix] = {}
+    for fix in (fix for finding in group for fix in finding["fixes"]):
+        fixes.setdefault(fix["command"], fix)
+    objects = [named for finding in group for named in finding.get("objects") or ()]
+    return {
+        **group[0],
+        "problem": ". ".join(map(describe_problem, group)),
+        "objects": [named for at, named in enumerate(objects) if named not in objects[:at]],
+        "fixes": list(fixes.values()),
+    }
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:

@@ -19,16 +19,6 @@ Columns: TypeAlias = Sequence[tuple[str, Callable[[Row], object]]]
 """A table's columns, as pairs of a heading and a function that extracts the value from a row."""
 
 
-def tell(args: Namespace, sentence: str) -> None:
-    """Print a sentence on standard output, wrapping it if a person reads it on a terminal."""
-    if is_for_people(args):
-        from strongroom.cluster.client.terminal import write_wrapped
-
-        write_wrapped(sentence, indent="  ")
-    else:
-        say(sentence)
-
-
 def print_rows(
     args: Namespace,
     rows: Sequence[Row],

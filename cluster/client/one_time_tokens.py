@@ -10,7 +10,7 @@ from contextlib import nullcontext, suppress
 from typing import TypeVar
 
 from strongroom.cluster.client.credentials import ReservedFile, show_once
-from strongroom.cluster.client.output import ExitCode, print_json, say
+from strongroom.cluster.client.output import ExitCode, print_json, tell
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -50,5 +50,5 @@ def deliver_token(
     elif file is None:
         show_once(SecretBytes(text.encode()))
     elif not args.quiet:
-        say(f"token written to {args.output}; it expires {expiry(response) or 'soon'}")
+        tell(args, f"token written to {args.output}; it expires {expiry(response) or 'soon'}")
     return ExitCode.DONE

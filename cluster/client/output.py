@@ -84,14 +84,13 @@ def complain(message: str, code: ExitCode = ExitCode.FAILED) -> ExitCode:
 def print_problem(message: str) -> None:
     """Print an error, or one of its reasons: wrapped on a terminal, and otherwise as one line."""
     clear_progress()
-    line = f"strongroom: {printable(add_flag(message))}"
-    is_beside_json = PRINTS_JSON.get() and sys.stdout is not None and sys.stdout.isatty()
-    sys.stderr.write(f"{line}\n" if is_beside_json else fit_error(line, sys.stderr))
+    line = _format_problem(message)
+    sys.stderr.write(fit_error(line, sys.stderr) if person_reads_errors() else f"{line}\n")
 
 
 def warn(message: str) -> None:
     """Print a line on standard error. If it is too long for a terminal, wrap it like an error."""
-    line = f"strongroom: {printable(add_flag(message))}"
+    line = _format_problem(message)
     if sys.stderr.isatty() and len(line) > terminal_width(sys.stderr):
         print_problem(message)
     else:
@@ -99,11 +98,46 @@ def warn(message: str) -> None:
         sys.stderr.write(f"{line}\n")
 
 
+def person_reads_errors() -> bool:
+    """Return whether standard error is a terminal, and does not share it with JSON."""
+    is_beside_json = PRINTS_JSON.get() and sys.stdout is not None and sys.stdout.isatty()
+    return sys.stderr.isatty() and not is_beside_json
+
+
+def _format_problem(message: str) -> str:
+    if person_reads_errors():
+        from strongroom.cluster.client.rewording import reword
+
+        message = reword(message)
+    return f"strongroom: {printable(add_flag(message))}"
+
+
+def note(message: str) -> None:
+    """Print a remark on standard error, if that is a terminal.
+
+    Use it where nothing is wrong. Cron sends mail for whatever a job writes to standard error.
+    """
+    if sys.stderr.isatty():
+        warn(message)
+
+
 def say(line: str) -> None:
     """Print a line of the result and flush it, so that progress also shows in a log or a pipe."""
     clear_progress()
     sys.stdout.write(f"{printable(line if PRINTS_JSON.get() else add_flag(line))}\n")
     sys.stdout.flush()
+
+
+def tell(args: Namespace, sentence: str) -> None:
+    """Print a sentence of the result. For a person at a terminal, reword it and wrap it."""
+    if is_for_people(args):
+        from strongroom.cluster.client.rewording import reword
+        from strongroom.cluster.client.terminal import write_wrapped
+
+        write_wrapped(reword(sentence), indent="  ")
+        sys.stdout.flush()
+    else:
+        say(sentence)
 
 
 def show_progress(*lines: str) -> None:
@@ -186,7 +220,7 @@ def is_for_people(args: Namespace) -> bool:
     releases.
     """
     is_chosen = getattr(args, "format_given", False) or getattr(args, "quiet", False)
-    return args.format == "table" and not is_chosen and sys.stdout.isatty()
+    return getattr(args, "format", "table") == "table" and not is_chosen and sys.stdout.isatty()
 
 
 def print_json(content: object) -> None:
@@ -203,7 +237,7 @@ def print_result(
     if args.format == "json":
         print_json(content)
     else:
-        say(cell(name) if args.quiet else line)
+        tell(args, cell(name) if args.quiet else line)
 
 
 def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], indent: str = "") -> None:

@@ -1,9 +1,17 @@
 """Formats times, durations, sizes and identities for the terminal and the web page."""
 
+import re
 from datetime import datetime
 from typing import Final
 
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.protocol.plurals import counted
+
+TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
+PERSON: Final = re.compile(r"spiffe://[^/ ]+/(?:operator|manager|node)/")
+"""Matches the beginning of a SPIFFE id, up to the name of its operator, manager or node."""
+MEMORY: Final = {"secure": "never swapped", "weak": "weakly protected", "insecure": "not protected"}
+"""What holds for the memory of a node's files, by the `strength` that the node reports."""
 
 _AGES_S: Final = (("years", 31_557_600), ("months", 2_629_800), ("days", 86_400), ("hours", 3_600))
 _KIB: Final = 1024
@@ -16,9 +24,9 @@ def who(caller: object) -> str:
 
 
 def size(count: float) -> str:
-    """Format a size in bytes for display, such as `12 Bytes` or `1.5 KiB`."""
+    """Format a size in bytes for display, such as `12 bytes` or `1.5 KiB`."""
     if count < _KIB:
-        return "1 Byte" if count == 1 else f"{count:.0f} Bytes"
+        return counted(round(count), "byte", separator="")
     for unit in ("KiB", "MiB", "GiB"):
         count /= _KIB
         if count < _KIB:
@@ -51,8 +59,3 @@ def rough_period(seconds: float) -> str:
         if seconds >= 2 * unit_s:
             return f"{round(seconds / unit_s)} {unit}"
     return f"{round(seconds / 60)} min" if seconds >= 60 else f"{seconds:.0f} s"  # noqa: PLR2004  # a minute
-
-
-def counted(number: int, noun: str) -> str:
-    """Return a number with its noun, such as `1 node` or `2,000 nodes`."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -5,6 +5,7 @@ from typing import Final
 from strongroom.cluster.client.output import as_text
 from strongroom.cluster.protocol.api.rollouts import DoubtedTask, Rollout, RolloutProgress
 from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 
 HIDDEN_SERVICE: Final = "of another team"
@@ -29,11 +30,19 @@ def describe_reach(progress: RolloutProgress) -> str:
     # Managers of 0.1.0 count tasks only, of which a node may have several.
     tasks, tasks_reached = progress.get("total", 0), progress.get("reached", 0)
     total, reached = progress.get("nodes", tasks), progress.get("nodes_reached", tasks_reached)
-    nodes = f"{reached} of {total} {'node' if total == 1 else 'nodes'}"
+    nodes = f"{reached} of {counted(total, 'node', separator='')}"
     # A node counts once all its tasks have the change, so "0 nodes" alone would hide those that do.
     if reached < min(total, tasks_reached):
         return f"{nodes} ({tasks_reached} of {tasks} tasks)"
     return nodes
+
+
+def describe_elapsed(progress: RolloutProgress) -> str:
+    """Return how long a rollout has taken, such as "26 ms"."""
+    elapsed_s = progress.get("elapsed_s")
+    if elapsed_s is None:
+        return "an unknown time"
+    return f"{elapsed_s * 1000:.0f} ms" if elapsed_s < 1 else f"{elapsed_s:.1f} s"
 
 
 def describe_no_tasks(progress: RolloutProgress) -> str:

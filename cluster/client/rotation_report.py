@@ -92,10 +92,10 @@ def describe_result(
 ) -> Iterator[str]:
     """Yield the lines that report the result of a secret's rotation.
 
-    `where` says how far the new version got, such as "in place on 2 of 2 nodes". Further lines say
+    `where` says how far the new version got, such as "is on 2 of 2 nodes". Further lines say
     which old versions are revoked, and which are still in their overlap.
     """
-    yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
+    yield f"version {rotation['version']} {where}{_describe_login(rotation)}"
     for revocation in revoked:
         seen = "the server refuses it" if revocation.get("checked") else _not_checked(revocation)
         yield f"version {revocation.get('version')} is revoked; {seen}"

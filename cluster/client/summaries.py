@@ -1,11 +1,9 @@
 """Extracts details from API responses, for both the command line and the web page."""
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.audit import AuditLogEntry
-    from strongroom.cluster.protocol.api.managers import Unlocking
     from strongroom.cluster.protocol.api.status import ClusterSummary
 
 
@@ -30,13 +28,3 @@ def list_api_addresses(status: "ClusterSummary") -> list[str]:
     """Return the API addresses of the managers that have joined."""
     joined = (manager for manager in status["managers"] if manager.get("state") != "joining")
     return [manager["api_address"] for manager in joined if manager.get("api_address")]
-
-
-def qualify_sealed(methods: Iterable["Unlocking | None"]) -> str:
-    """Return the condition under which a stolen disk is "sealed", or "" if none is called so.
-
-    A manager knows how it is unlocked, but it sees neither home directories nor deleted files.
-    """
-    if any(method and method.get("stolen_disk") == "sealed" for method in methods):
-        return '"sealed" assumes that no unlock key was ever written to that disk'
-    return ""

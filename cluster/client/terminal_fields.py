@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from strongroom.cluster.client.readable import TIME
 from strongroom.cluster.client.terminal import Span, Tone, text_width, write_line, write_wrapped
-from strongroom.cluster.client.terminal_table import NOTHING, TIME, describe, paint, print_fitted
+from strongroom.cluster.client.terminal_table import NOTHING, describe, paint, print_fitted
 
 _INDENT: Final = "  "
 _SHOWN_WHEN_ZERO: Final = {"checked", "gid", "keep", "size", "uid", "verified"}

@@ -1,17 +1,17 @@
 """Prints tables that fit a terminal, formatting each value by its type and column heading.
 
-Empty columns are dropped, and lists in cells are shortened. If the table is still too wide, columns
-are removed, the least important first. A removed column is handled in one of three ways:
+Empty columns are dropped. If the table is still too wide, columns are removed, the least important
+first, and lists in cells are shortened. A removed column is handled in one of three ways:
 
-- If all rows have the same value, the value is printed once, below the table.
-- If the column is important (`_NEEDED`) or has few values, each value is printed below its row.
+- A minor column (`_MINOR`), such as a time of creation, is omitted silently.
+- If the column is important (`_NEEDED`) or has few values, each value is printed below its row, or
+  once below all the rows that share it.
 - Otherwise the column is omitted, and a final line says so.
 
 No value is ever truncated. Columns that identify a row, such as NAME, always stay, even if the line
-then wraps.
+then wraps. States are removed last, because a reader looks for a failure there.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -21,13 +21,13 @@ from typing import Final
 from strongroom.cluster.client import readable, terminal
 from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import as_text, cell
+from strongroom.cluster.client.readable import PERSON, TIME
+from strongroom.cluster.client.rewording import reword
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.parsing import format_duration
 
 SEE_ALL: Final = "see `--format table` or `--format json`"
 NOTHING: Final = terminal.Span("(none)", terminal.Tone.FAINT)
-TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
-_PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
 """What counts as "a few" rows or values when a table is fitted to the terminal.
@@ -40,7 +40,7 @@ _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "S
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
 _FROM_NODES: Final = {"CONTAINERS", "ERROR", "HEALTH"}
 _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
-"""The columns that are removed last when a table is too wide for the terminal.
+"""The columns that are removed last, apart from states, when a table is too wide.
 
 A column that says little loses this priority, for example if it is mostly empty.
 """
@@ -49,12 +49,11 @@ _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
 
 TARGET is an exception: it can be omitted if it only repeats another column.
 """
+_AGES: Final = ("CREATED", "JOINED", "SINCE", "STARTED", "UPDATED")
 _MINOR: Final = (
     "ACKNOWLEDGED",
     "ALGORITHM",
-    "MOUNTS",
     "SIZE",
-    "SPEC",
     "TRUST DOMAIN",
     "JOIN ADDRESS",
     "CLUSTER",
@@ -62,10 +61,12 @@ _MINOR: Final = (
     "RETIRES",
     "CREATED BY",
     "VALUE",
+    *_AGES,
 )
 """The columns that are omitted first, in this order, when a table is too wide.
 
 TARGET, the column of file names, is omitted only if the file names equal the secrets' names.
+A report with exact times keeps those in `_AGES`.
 """
 
 
@@ -128,7 +129,9 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
             return readable.relative_time(value, Clock().now_s())
         case str():
             text = add_flag(as_text(value) if heading in _FROM_NODES else value)
-            return _PERSON.sub(lambda found: readable.who(found[0]), text)
+            if heading in _SENTENCES:
+                return reword(text)
+            return PERSON.sub(lambda found: readable.who(found[0]), text)
         case int() | float() if heading.endswith(" S"):
             return format_duration(value)
         case int() if heading in {"SIZE", "BYTES"}:
@@ -166,8 +169,9 @@ def print_fitted(
         cells = [describe(heading, row[number], exact=exact) for row in rows]
         if any(cells):
             has_file_names = heading == "TARGET" and all(other.cells != cells for other in columns)
-            is_minor = heading in _MINOR and not has_file_names
-            column = _Column(heading.removesuffix(" S"), cells, 0, is_minor)
+            is_minor = heading in _MINOR and not (has_file_names or (exact and heading in _AGES))
+            shown = "SIZE" if heading == "BYTES" else heading.removesuffix(" S")
+            column = _Column(shown, cells, 0, is_minor)
             column.width = column.measure(None if exact else 0)
             columns.append(column)
     if not columns:
@@ -177,9 +181,10 @@ def print_fitted(
     _place_columns(columns, room, exact=exact)
     _widen_lists(_filter_by_place(_Place.TABLE, columns), room)
     _print_rows(columns, indent)
-    if shared := _filter_by_place(_Place.BELOW_TABLE, columns):
-        terminal.write_line(indent, terminal.Span("In every row:", terminal.Tone.FAINT))
-        _print_notes([(other.heading, other.texts()[0]) for other in shared], indent + _GAP)
+    shared = [
+        (one.heading, one.texts()[0]) for one in _filter_by_place(_Place.BELOW_TABLE, columns)
+    ]
+    _print_notes(shared, " in all rows", indent + _GAP)
     has_times = exact and any(TIME.fullmatch(str(value)) for row in rows for value in row)
     if remarks := [*(["Times are in UTC."] if has_times else []), *_list_omissions(columns)]:
         terminal.write_wrapped(terminal.Span(" ".join(remarks), terminal.Tone.FAINT), first=indent)
@@ -204,10 +209,25 @@ def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> Non
         if _measure_spare_width(columns, room) < 0:
             column.place = _choose_place(column, exact=exact)
             moved.append(column)
+    _show_whole_lists(columns, room)
     # A wide column that left last may have made room for a narrow one that left before it.
     for column in reversed(moved):
         if _measure_spare_width(columns, room) >= column.width + len(_GAP):
             column.place = _Place.TABLE
+
+
+def _show_whole_lists(columns: Sequence[_Column], room: int) -> None:
+    """Omit minor columns if all lists then fit whole, since "and 1 more" may hide a surprise."""
+    shown = _filter_by_place(_Place.TABLE, columns)
+    minor = sorted((column for column in shown[1:] if column.is_minor), key=_rank)
+    if sum(column.measure() + len(_GAP) for column in shown if column not in minor) > room + len(
+        _GAP
+    ):
+        return
+    for column in shown:
+        column.width = column.measure()
+    while _measure_spare_width(columns, room) < 0:
+        minor.pop(0).place = _Place.NOWHERE
 
 
 def _rank(column: _Column) -> tuple[object, ...]:
@@ -216,14 +236,14 @@ def _rank(column: _Column) -> tuple[object, ...]:
     minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
     is_last = heading in _LAST and not is_cheap
-    return heading not in _SENTENCES, minor, is_last, heading in _STATES, not is_cheap
+    return minor, heading not in _SENTENCES, heading in _STATES, is_last, not is_cheap
 
 
 def _choose_place(column: _Column, *, exact: bool) -> _Place:
-    if _is_shared(column):
-        return _Place.BELOW_TABLE
     if column.is_minor:
         return _Place.NOWHERE
+    if _is_shared(column):
+        return _Place.BELOW_TABLE
     is_needed = exact or column.heading in _NEEDED
     is_short = _is_rare(column) or sum(map(bool, column.cells)) <= _FEW
     return _Place.BELOW_ROW if is_needed or is_short else _Place.NOWHERE
@@ -273,33 +293,17 @@ def _print_rows(columns: Sequence[_Column], indent: str) -> None:
         rows = list(group)
         for row in rows:
             print_row([spans[row] for spans in cells])
-        if notes and len(rows) > 1:
-            _print_common_notes(notes, len(rows), indent + _GAP)
-        else:
-            _print_notes(notes, indent + _GAP)
+        _print_notes(notes, f" in these {len(rows)} rows" if rows[1:] else "", indent + _GAP)
 
 
-def _print_common_notes(notes: Sequence[tuple[str, str]], rows: int, indent: str) -> None:
-    """Print a note below some table rows, such as "in the 3 rows above, STATE is ready".
+def _print_notes(notes: Sequence[tuple[str, str]], where: str, indent: str) -> None:
+    """Print `heading: value` pairs, as many per line as fit on the terminal.
 
-    `notes` holds (heading, value) pairs from columns that did not fit in the table. `rows` is the
-    number of rows that share these values.
+    `where` follows each heading, if the values belong to more than the row above them.
     """
-    parts: list[terminal.Span] = []
-    for heading, text in notes:
-        opening = "and" if parts else f"in the {rows} rows above,"
-        parts += [
-            terminal.Span(f"{opening} {heading} is", terminal.Tone.FAINT),
-            paint(heading, text),
-        ]
-    terminal.write_wrapped(*parts, first=indent, indent=indent + _GAP)
-
-
-def _print_notes(notes: Sequence[tuple[str, str]], indent: str) -> None:
-    """Print `heading: value` pairs, as many per line as fit on the terminal."""
     line: list[terminal.Span] = []
     for heading, text in notes:
-        label = terminal.Span(f"{heading.lower()}:", terminal.Tone.FAINT)
+        label = terminal.Span(f"{heading.lower()}{where}:", terminal.Tone.FAINT)
         note = [label, terminal.Span(" "), paint(heading, text), terminal.Span(_GAP)]
         if line and not _fits(indent, [*line, *note]):
             terminal.write_line(indent, *line)
@@ -320,9 +324,5 @@ def _fits(indent: str, spans: Sequence[terminal.Span]) -> bool:
 
 
 def _list_omissions(columns: Sequence[_Column]) -> list[str]:
-    if absent := [column.heading for column in _filter_by_place(_Place.NOWHERE, columns)]:
-        return [f"No room for {', '.join(absent)}; {SEE_ALL}."]
-    is_shortened = any(
-        column.width < column.measure() for column in _filter_by_place(_Place.TABLE, columns)
-    )
-    return [f"Lists are shortened; {SEE_ALL}."] if is_shortened else []
+    absent = [one.heading for one in _filter_by_place(_Place.NOWHERE, columns) if not one.is_minor]
+    return [f"No room for {', '.join(absent)}; {SEE_ALL}."] if absent else []

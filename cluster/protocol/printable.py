@@ -12,6 +12,7 @@ import os
 
 TYPE_CHECKING = False  # importing `typing` would slow down `strongroom-agent get`
 if TYPE_CHECKING:
+    from re import Match
     from typing import TextIO
 
 _DEFAULT_WIDTH = 80
@@ -32,6 +33,9 @@ _COMMAND = r"""(?x)
     (?P<command>(?:'[^']*'|[^`'])+?)(?P=quote)
     (?(bracket)\)?)(?P<punctuation>[),;:.?]*)(?=\ |$)
 """
+_NOTES = r"( \([^`]*\))?"
+"""Matches the end of a message, where notes such as a request's id may follow in brackets."""
+_ALTERNATIVE = r" (or|then)( [^\s;`]+){2,}"
 _WORD = r"\(request \S+|(?:--[\w-]+|<) (?:[A-Z]{2}|\S+=)\S*|\(?`[^`]*`\S*|\S+"
 """Matches what stays on one line: a request's id, a flag with its value, quoted code, or a word."""
 
@@ -66,8 +70,8 @@ def terminal_width(stream: "TextIO") -> int:
 def fit_error(message: str, stream: "TextIO | None") -> str:
     """Return `message` with a final newline, wrapped if `stream` is a terminal.
 
-    Each command to type gets its own line, however long it is. That line has no backticks or
-    punctuation, so that it can be copied whole.
+    A command that ends a sentence gets its own line, however long it is. That line has no backticks
+    or punctuation, so that it can be copied whole. Any other command stays in its sentence.
     """
     if stream is None or not stream.isatty():
         return f"{message}\n"
@@ -82,16 +86,36 @@ def _lay_out(line: str, width: int) -> list[str]:
 
     rows: list[str] = []
     start = 0
-    for found in re.finditer(_COMMAND, line):
+    for found in _find_final_commands(line):
         before, command = line[start : found.start()], found["command"]
         if ")" in found["punctuation"]:  # the closing bracket is dropped, so the opening one is too
             before = "; ".join(before.rsplit(" (", 1))
-        _add_words(rows, re.findall(_WORD, before), width)
+        words = re.findall(_WORD, re.sub(": run$", "; run", before.rstrip(",;:")) + ":")
+        if len(words) == 1 and rows:  # a lone "see:" is no sentence
+            continue
+        _add_words(rows, [*words[:-2], " ".join(words[-2:])], width)
         spare = width - _count_columns(command)
         rows.append(" " * (spare if 0 <= spare < _COMMAND_INDENT else _COMMAND_INDENT) + command)
         start = found.end()
     _add_words(rows, re.findall(_WORD, line[start:]), width)
     return rows
+
+
+def _find_final_commands(line: str) -> "list[Match[str]]":
+    """Return the commands that end a sentence, or that an alternative with such a command follows.
+
+    On a line of its own, any other command would cut its sentence in two.
+    """
+    import re  # noqa: PLC0415  # as above
+
+    final: list[Match[str]] = []
+    for found in reversed([*re.finditer(_COMMAND, line)]):
+        rest = line[found.end() :]
+        ends_sentence = re.search("[;.?]", found["punctuation"]) or re.fullmatch(_NOTES, rest)
+        alternative = line[found.end() : final[0].start()] if final else ""
+        if ends_sentence or re.fullmatch(_ALTERNATIVE, alternative):
+            final.insert(0, found)
+    return final
 
 
 def _add_words(rows: list[str], words: list[str], width: int) -> None:

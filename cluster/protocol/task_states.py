@@ -37,3 +37,7 @@ class Doubt(StrEnum):
 
 
 RESTART_UNDER_WAY: Final = frozenset({Doubt.RESTARTING, Doubt.UNPROVEN})
+
+
+LEAST_LOADED: Final = "the least loaded node that fits"
+"""The stored reason for a task's node, if nothing else decided."""

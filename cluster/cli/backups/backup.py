@@ -19,6 +19,7 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 if TYPE_CHECKING:
@@ -219,10 +220,12 @@ def _create(args: Namespace) -> None:
     if head.base:
         what = f"{head.records} of {head.listed} records, {audit_records} new audit links"
     if head.exports:
-        what += f", {head.exports} audit export{'s' * (head.exports > 1)}"
+        what += f", {counted(head.exports, 'audit export', separator='')}"
+    if output.is_for_people(args):
+        what = what.replace("audit links", "audit records")
     kind = "increment" if head.base else "backup"
     if name == "-":
-        output.warn(f"{kind} of {shown['as_of']} written: {what}")
+        output.note(f"{kind} of {shown['as_of']} written: {what}")
     else:
         output.print_result(
             args, shown, f"{name}: {kind} of {shown['as_of']}, {what}", name=shown.get("file")
@@ -255,6 +258,9 @@ def _verify(args: Namespace) -> int:
         return _verify_files(args, paths)
 
 
+_KINDS_FOR_PEOPLE: Final = ("secret", "service", "node", "operator")
+
+
 def _verify_files(args: Namespace, paths: list[Path]) -> int:
     from strongroom.cluster.backup.keys import opened_by
     from strongroom.cluster.backup.reading import (
@@ -281,6 +287,9 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
         output.clear_progress()
         checkpoint = verification.checkpoint
         shown["contains"] = {**verification.records, "audit-link": verification.audit_record_count}
+        if output.is_for_people(args):
+            found = ((verification.records.get(kind, 0), kind) for kind in _KINDS_FOR_PEOPLE)
+            shown["contains"] = [counted(number, kind) for number, kind in found]
         shown["audit_trimmed_at"] = None if checkpoint is None else _format_time(checkpoint.at)
         if checkpoint is not None:
             shown["audit_exports"] = len(verification.exports)
@@ -289,7 +298,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
     layouts.print_object(args, shown, name=None)
     if key is None:
-        output.warn(
+        output.note(
             "the file is complete, but its records were not decrypted; to verify them, pass "
             "--unlock-key-file or --recovery-key-file"
         )

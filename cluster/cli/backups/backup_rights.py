@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import is_for_people, print_json, print_result, say, warn
+from strongroom.cluster.client.output import (
+    is_for_people,
+    note,
+    print_json,
+    print_result,
+    say,
+)
 from strongroom.cluster.protocol.errors import NotFound
 
 if TYPE_CHECKING:
@@ -76,7 +82,7 @@ def _list(args: Namespace) -> None:
     rights = connect(args).send(api.list_waiting_rights())["rights"]
     print_rights(args, rights)
     if not rights and not args.quiet:
-        warn("no right waits for admission")
+        note("no right waits for admission")
 
 
 def _decide(args: Namespace) -> int:

@@ -139,20 +139,22 @@ def _list(args: Namespace, connection: Connection) -> None:
                 print_rows(args, credentials, _CREDENTIALS, exact=True)
     if silent := found.get("not_reported"):
         warn(
-            f"these nodes have not reported to this manager: {cell(silent)}; they too retain their "
-            "files when they return. If one should have, see docs/how-to/nodes.md#return-a-node"
+            f"these nodes have not reported to this manager: {', '.join(silent)}; they too retain "
+            "their files when they return. If one should have, see "
+            "docs/how-to/nodes.md#return-a-node"
         )
     elif not found["lost"]:
         unknown = "; versions that no node reports are not known" if found.get("restored") else ""
         warn(f"no node has reported a version that is missing from the store{unknown}")
     if ahead := found.get("ahead"):
         warn(
-            f"these nodes claim that the store went back in time: {cell(ahead)}; admit them before "
-            f"you store or rotate anything, or evict them: see {REVERTED_PAGE}"
+            f"these nodes claim that the store went back in time: {', '.join(ahead)}; admit them "
+            f"before you store or rotate anything, or evict them: see {REVERTED_PAGE}"
         )
     _explain_new(found)
     if incomplete := found.get("incomplete"):
-        warn(f"these nodes may retain more, which is listed after you decide: {cell(incomplete)}")
+        nodes = ", ".join(incomplete)
+        warn(f"these nodes may retain more, which is listed after you decide: {nodes}")
     # The pause does not hold up the rotations that this command has started.
     has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
     if found.get("paused") and not has_started:
@@ -163,7 +165,7 @@ def _list(args: Namespace, connection: Connection) -> None:
 def _explain_pause(found: api.LostList) -> None:
     until = "a node of the backup is admitted, and the others are admitted or removed"
     if waiting := found.get("waiting"):
-        until += f" (still waiting: {cell(waiting)})"
+        until += f" (still waiting: {', '.join(waiting)})"
     elif "waiting" in found:  # older managers lack the field
         until = "the nodes of the backup have reconnected"
     warn(
@@ -185,11 +187,11 @@ def _list_new(args: Namespace, connection: Connection) -> None:
 def _explain_new(found: api.LostList) -> None:
     receivers = {row["node"] for row in found.get("new", [])}
     if unchanged := [name for name in found.get("waiting", []) if name not in receivers]:
-        warn(f"these nodes would get nothing new if admitted now: {cell(unchanged)}")
+        warn(f"these nodes would get nothing new if admitted now: {', '.join(unchanged)}")
     if receivers:
         warn(
-            f"before you admit {cell(sorted(receivers))}, check what they would get: repeat any "
-            "--confine, --reserve, --signed-by or removal that this store lacks"
+            f"before you admit {', '.join(sorted(receivers))}, check what they would get: repeat "
+            "any --confine, --reserve, --signed-by or removal that this store lacks"
         )
 
 
@@ -235,8 +237,9 @@ def _discard(args: Namespace, connection: Connection) -> None:
     held = filter(_is_held, result["discarded"])
     if older := [row["secret"] for row in held if row["outcome"] == _MUST_ROTATE]:
         warn(
-            f"tasks go back to the store's value of {cell(older)}; if a database or another "
-            "third party no longer accepts it, logins fail until you run `strongroom secret rotate`"
+            f"tasks go back to the store's value of {', '.join(older)}; if a database or another "
+            "third party no longer accepts it, logins fail until you run "
+            f"`strongroom secret rotate {'NAME' if older[1:] else older[0]}`"
         )
     if not result["discarded"]:
         warn("nothing is listed, so nothing was discarded")

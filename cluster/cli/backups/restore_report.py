@@ -20,7 +20,7 @@ from strongroom.cluster.client.cluster_flag import (
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.credentials import advise_moving_key
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
-from strongroom.cluster.client.output import cell, say, warn
+from strongroom.cluster.client.output import cell, say, tell, warn
 from strongroom.cluster.protocol.api import admin as api
 
 
@@ -57,6 +57,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
         "repeat any later --reserve and --confine; see docs/how-to/backup.md#restore"
     )
     settings, commands = read_settings(), PrintedCommands(for_people=sys.stdout.isatty())
+    _end_paragraph()
     # STRONGROOM_CONTEXT would override `context use`.
     if settings.context in {None, context} and not ContextFiles(settings).is_default(context):
         commands.show(["context", "use", context])
@@ -118,13 +119,21 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
     nodes = [cell(node.get("name")) for node in result["nodes"]]
     if not nodes:
         return
+    _end_paragraph()
     warn(
         "before you admit nodes, run `strongroom backup lost` and `strongroom status`: they list "
         "what each node would newly get, and the values and signing policies that only the nodes "
         "have. Nodes retain those until you replace or discard them; see "
         "docs/how-to/backup.md#3-compare-the-nodes-with-the-backup"
     )
+    _end_paragraph()
     commands.show(["node", "admit", *nodes])
+
+
+def _end_paragraph() -> None:
+    """Separate warnings from commands, which a terminal shows with the same indent."""
+    if sys.stdout.isatty():
+        say("")
 
 
 def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:

@@ -7,7 +7,15 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_admin_socket
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.output import ExitCode, cell, complain, say, waiting_for, warn
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    complain,
+    is_for_people,
+    say,
+    waiting_for,
+    warn,
+)
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -112,7 +120,13 @@ def add_commands(parser: Parser) -> None:
 def _recover_space(args: Namespace) -> int:
     with waiting_for("the engine to free its space"):
         response = admin_socket.send(args.admin_socket, api.recover_space())
-    say(f"{response.get('size_bytes')} of {response.get('quota_bytes')} bytes in use")
+    used, quota = response.get("size_bytes"), response.get("quota_bytes")
+    if is_for_people(args) and used is not None and quota:
+        from strongroom.cluster.client.readable import size
+
+        say(f"{size(used)} of {size(quota)} in use")
+    else:
+        say(f"{used} of {quota} bytes in use")
     if response.get("alarms"):
         return complain(
             "the engine still refuses writes; run this command on the other managers too, or "

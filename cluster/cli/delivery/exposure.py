@@ -18,7 +18,7 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Verbs, add_waiting, positive, set_api_handler
 from strongroom.cluster.client import cautions
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
-from strongroom.cluster.client.layouts import Columns, Row, print_rows, tell
+from strongroom.cluster.client.layouts import Columns, Row, print_rows
 from strongroom.cluster.client.output import (
     ExitCode,
     as_text,
@@ -26,21 +26,25 @@ from strongroom.cluster.client.output import (
     clear_progress,
     complain,
     is_for_people,
+    note,
     print_json,
     say,
     show_progress,
+    tell,
     waiting_for,
     warn,
 )
 from strongroom.cluster.protocol.api import exposure as api
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, PayloadTooLarge, Unavailable
+from strongroom.cluster.protocol.plurals import counted
 
 WIPE_S: Final = 4.0
 """How long `node evict` waits for the node to report that it wiped its files.
 
 The manager itself waits 2 s for this report, and then needs time to store it.
 """
+_DONE: Final = "done"
 _ROTATING: Final = "rotating"
 _MUST_ROTATE: Final = "must be rotated"
 
@@ -66,6 +70,17 @@ def _in_use_cell(receipt: api.Receipt) -> str:
         return "unrevoked"
     is_lost = receipt.get("version_state") == "lost"
     return "unknown" if is_lost or cautions.is_removed_secret(receipt) else "no"
+
+
+def _is_done(row: api.SecretOutcome) -> bool:
+    """Return whether the command has seen the secret's rotation end; see `_update_row`."""
+    return row.get("outcome") == _ROTATING and row.get("detail", "").startswith(_DONE)
+
+
+def _describe_next_step(row: api.SecretOutcome) -> str:
+    """Return the manager's advice with the secret's name, which the released JSON lacks."""
+    advice = row.get("detail", "").removeprefix(_DONE).removeprefix(": ")
+    return advice.replace("secret rotate`", f"secret rotate {row['secret']}`")
 
 
 _VERSION: Final[Columns[api.Receipt]] = (
@@ -95,6 +110,12 @@ _REPORT: Final[Columns[api.SecretOutcome]] = (
     ("IN USE", lambda row: row.get("versions")),
     ("OUTCOME", lambda row: row.get("outcome")),
     ("NEXT", lambda row: row.get("detail")),
+)
+_REPORT_FOR_PEOPLE: Final[Columns[api.SecretOutcome]] = (
+    ("SECRET", lambda row: row.get("secret")),
+    ("VERSIONS", lambda row: row.get("versions")),
+    ("OUTCOME", lambda row: "rotated" if _is_done(row) else row.get("outcome")),
+    ("NEXT", _describe_next_step),
 )
 
 Place = tuple[str | None, Sequence[Volume] | None, str | None]
@@ -178,7 +199,7 @@ def _describe_held(args: Namespace, node: api.NodeExposure) -> str:
     if not is_for_people(args):
         return f"{cell(node.get('held'))} {basis}"
     # Files, because several services may each have one with the same version.
-    files = _plural(node.get("held", 0), "file")
+    files = counted(node.get("held", 0), "file")
     if not node.get("incomplete"):
         return f"{files} {basis}"
     return f"at least {files}" if node.get("held") else "unknown: records may have been lost"
@@ -234,7 +255,7 @@ def _warn_about_secret(response: api.SecretExposure, version: int | None) -> Non
     name = cell(response.get("name"))
     if not response["receipts"]:
         what = f"secret {name}" if version is None else f"version {version} of secret {name}"
-        warn(f"no delivery of {what} is recorded")
+        note(f"no delivery of {what} is recorded")
     if response.get("incomplete"):
         warn(
             "deliveries that a restore or recovery lost are not known; `strongroom backup lost` "
@@ -265,7 +286,7 @@ def _exposure(args: Namespace) -> None:
 
             evicted_at = f"{exact_time(evicted_at)} UTC"
         say(f"state        {cell(response.get('state'))}{f', {evicted_at}' if evicted_at else ''}")
-        received = _plural(response.get("versions", 0), "version")
+        received = counted(response.get("versions", 0), "version", separator="")
         say(f"received     {received}, {cell(response.get('live'))} in use")
         say(f"still holds  {_describe_held(args, response)}")
         for namesake in response["same_name"]:
@@ -430,7 +451,7 @@ def _update_row(row: api.SecretOutcome, present: api.SecretOutcome | None) -> ap
     if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
         return {**row, **present}
     detail = present.get("detail") if present is not None else ""
-    return {**row, "is_primary": False, "detail": f"done: {detail}" if detail else "done"}
+    return {**row, "is_primary": False, "detail": f"{_DONE}: {detail}" if detail else _DONE}
 
 
 def _print_eviction(
@@ -449,7 +470,7 @@ def _print_eviction(
     if args.rotate:
         _print_report(args, response)
     elif exposure is not None and exposure.get("live", 0):
-        live = _plural(exposure["live"], "version")
+        live = counted(exposure["live"], "version", separator="")
         tell(
             args,
             f"it may have received {live} still in use; see `strongroom "
@@ -458,18 +479,25 @@ def _print_eviction(
 
 
 def _print_report(args: Namespace, response: api.EvictionReport) -> None:
-    rows = response["secrets"]
-    unit = "secrets: " if is_for_people(args) else ""
-    tell(
-        args,
-        f"{unit}rotating {cell(response.get('rotating'))}, must be rotated "
-        f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
-        f"(operation {cell(response.get('operation'))})",
-    )
+    rows, columns = response["secrets"], _REPORT
+    if is_for_people(args):
+        tell(args, _summarise_outcomes(response))
+        columns = _REPORT_FOR_PEOPLE
+    else:
+        say(
+            f"rotating {cell(response.get('rotating'))}, must be rotated "
+            f"{cell(response.get('must_rotate'))}, nothing to do {cell(response.get('settled'))} "
+            f"(operation {cell(response.get('operation'))})"
+        )
     if rows:
         say("")
-        print_rows(args, rows, _REPORT, exact=True)
+        print_rows(args, rows, columns, exact=True)
 
 
-def _plural(number: int, what: str) -> str:
-    return f"{number} {what}" if number == 1 else f"{number} {what}s"
+def _summarise_outcomes(response: api.EvictionReport) -> str:
+    counts = {
+        "got a rotation": response.get("rotating"),
+        "must be rotated": response.get("must_rotate"),
+    }
+    parts = [f"{counted(number, 'secret')} {what}" for what, number in counts.items() if number]
+    return ", and ".join(parts) or "no secret that it is known to have had needs a rotation"

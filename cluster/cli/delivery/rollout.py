@@ -38,6 +38,7 @@ from strongroom.cluster.client.output import (
     print_result,
     say,
     show_progress,
+    tell,
     waiting_for,
     warn,
 )
@@ -47,6 +48,7 @@ from strongroom.cluster.client.rollout_report import (
     NOT_PROVEN,
     advise_repair,
     describe_crash,
+    describe_elapsed,
     describe_exposed_before,
     describe_failed_program,
     describe_left_behind,
@@ -89,6 +91,11 @@ _COLUMNS: Columns[api.Rollout] = (
     ("STARTED", lambda rollout: rollout.get("started_at")),
     ("REASON", lambda rollout: rollout.get("reason")),
 )
+_FOR_PEOPLE: Columns[api.Rollout] = (
+    ("WHAT", _kind_of),
+    ("TO", lambda rollout: _describe_change(rollout).replace("spec ", "settings v")),
+    ("REASON", describe_reason),
+)
 
 
 def add_commands(parser: arguments.Parser) -> None:
@@ -119,9 +126,7 @@ def add_commands(parser: arguments.Parser) -> None:
 
 def _list(args: Namespace) -> None:
     rollouts = connect(args).send(api.list_rollouts())["rollouts"]
-    print_rows(
-        args, rollouts, _COLUMNS, for_people=[("WHAT", _kind_of), ("REASON", describe_reason)]
-    )
+    print_rows(args, rollouts, _COLUMNS, for_people=_FOR_PEOPLE)
 
 
 def _inspect(args: Namespace) -> None:
@@ -435,14 +440,14 @@ def _report(
     elif args.quiet:
         say(change.name)
     elif line is not None:
-        say(line)
+        tell(args, line)
     return ExitCode.DONE
 
 
 def _describe_success(progress: api.RolloutProgress, what: str) -> str:
     if progress.get("total", 0) == 0:
         return f"{what} is {describe_no_tasks(progress)}"
-    return f"{what} on {describe_reach(progress)} in {_describe_elapsed(progress)}"
+    return f"{what} on {describe_reach(progress)} in {describe_elapsed(progress)}"
 
 
 def _report_stop(
@@ -454,10 +459,6 @@ def _report_stop(
     the final state that counts as success.
     """
     reason, rollout = describe_reason(progress), change.rollout
-    if reason and is_for_people(args):
-        from strongroom.cluster.client.terminal_table import describe
-
-        reason = ", ".join(describe("", reason))
     if progress.get("state") == "rolled_back" == wanted:
         shown = reason if is_for_people(args) else progress.get("reason")
         return _report(args, change, progress, f"{what} is rolled back; {shown}")
@@ -554,10 +555,3 @@ def _describe_down(progress: api.RolloutProgress | None) -> str:
 
 def _advise_inspect(change: Change) -> str:
     return f"the change stays and continues, see `strongroom rollout inspect {change.rollout}`"
-
-
-def _describe_elapsed(progress: api.RolloutProgress) -> str:
-    elapsed_s = progress.get("elapsed_s")
-    if elapsed_s is None:
-        return "an unknown time"
-    return f"{elapsed_s * 1000:.0f} ms" if elapsed_s < 1 else f"{elapsed_s:.1f} s"

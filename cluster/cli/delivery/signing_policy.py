@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from strongroom.cluster.cli.delivery import signing_preview
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import ExitCode, print_result, warn
+from strongroom.cluster.client.output import ExitCode, note, print_result, warn
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, InvalidRequest, NotFound
@@ -50,7 +50,7 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
             f"{kind} update {args.name} {flags}`"
         )
         raise
-    warn(_describe_policy(policy))
+    note(_describe_policy(policy))
 
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
@@ -114,7 +114,7 @@ def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> Exi
         named = ", ".join(policy["teams"]) or "none"
         warn(f"the signing policy of {kind} {args.name} did not name team {team}; it names {named}")
     if has_other_changes:
-        warn(_describe_policy(policy))
+        note(_describe_policy(policy))
         return None
     print_result(args, policy, _describe_policy(policy), name=policy.get("name"))
     return ExitCode.DONE

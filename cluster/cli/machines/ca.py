@@ -28,12 +28,12 @@ _STEPS: Final = {
 }
 _ROOT_WARNING: Final = (
     "This replaces the root CA and both authorities below it. These stop working:",
-    "  - sign-on contexts: people need a new one, with the address from `strongroom sign-on show`",
+    "  - sign-on contexts: people need a new one; see `strongroom sign-on show`",
     "  - unused tokens of nodes, managers and operators: create new ones",
     "  - exported Docker bundles: export them again afterwards",
     "  - outside systems that trust the old root, or a copy of a service's ca.crt",
     "  - audit checkpoints: create a new one afterwards",
-    "Programs with a certificate that run under --restart-on-change restart three times.",
+    "Under --restart-on-change, programs with a certificate restart three times.",
     "If you restore an earlier backup afterwards, each node needs a trust token.",
     "After a theft this is not enough, and you still need the restore:",
     "  docs/how-to/disasters.md#restore-after-a-theft",
@@ -108,7 +108,8 @@ def _update(args: Namespace) -> None:
     previous = format_duration(response["previous_service_ttl_s"])
     done = f"from their next renewal, services' certificates last {lifetime} (before: {previous})"
     output.print_result(args, response, done, name=lifetime)
-    output.warn(f"a removed service's certificates stay valid for up to {lifetime}")
+    if response["service_ttl_s"] > response["previous_service_ttl_s"]:
+        output.warn(f"a removed service's certificates stay valid for up to {lifetime}")
     if ends_at := response["longer_certificates_end_at"]:
         output.warn(
             f"earlier certificates can be valid until {output.cell(ends_at)}; to end them now, "

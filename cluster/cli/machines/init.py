@@ -15,7 +15,7 @@ from strongroom.cluster.client import admin_socket, credentials
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, choose_flag_for_new
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import keep, new_name
-from strongroom.cluster.client.output import say, waiting_for, warn
+from strongroom.cluster.client.output import say, tell, waiting_for, warn
 from strongroom.cluster.protocol import lifetimes
 from strongroom.cluster.protocol.api import admin as api
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
@@ -120,18 +120,19 @@ def _init(args: Namespace) -> int:
     say(f"you are operator {context.operator} ({context.role}); context {context.name} is ready")
     if args.unlock_key_file:
         advice = credentials.advise_moving_key(args.unlock_key_file)
-        say(f"the unlock key is in {args.unlock_key_file}: {advice}")
-    _advise_to_move_the_key(context, reply["join_addresses"])
+        tell(args, f"the unlock key is in {args.unlock_key_file}: {advice}")
+    _advise_to_move_the_key(args, context, reply["join_addresses"])
     return 0
 
 
-def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
+def _advise_to_move_the_key(args: Namespace, context: Context, managers: Sequence[str]) -> None:
     """Warn that the admin's key is on a manager's disk, and print how to replace the key."""
     own = context.operator
     enrol = f"strongroom operator enrol --manager {managers[0]} --token-file NAME.token"
-    say(
+    tell(
+        args,
         f"context {context.name} contains your admin key, and anyone who can read this disk can "
-        "use it. To replace it with a key on another machine:"
+        "use it. To replace it with a key on another machine:",
     )
     add = "strongroom operator add NAME --role admin --output NAME.token"
     say(f"  here:       {CLUSTER_FLAG.get().add_to_line(add)}")

@@ -15,6 +15,7 @@ from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 
 _STEPS: Final = (
@@ -68,6 +69,9 @@ def _rotate(args: Namespace) -> int:
     connection = connect(args)
     response = _rotate_record_key(args, connection)
     line = f"key epoch {response.get('epoch')}; {response.get('resealed')} records sealed again"
+    if output.is_for_people(args):
+        records = counted(response["resealed"], "record")
+        line = f"the store has encryption key {response['epoch']}; {records} encrypted again"
     output.print_result(args, response, line, name=response.get("epoch"))
     ask_for_backup(args, connection)
     return output.ExitCode.DONE
@@ -336,10 +340,7 @@ def _create(
     try:
         response = connection.send(request_for(key.for_cluster()))
     except BaseException:  # also after a signal
-        output.warn(
-            f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
-            "key"
-        )
+        output.warn(f"destroy the new key unless `strongroom key unlock ls` lists {key.half.id}")
         raise
     if args.output not in {None, "-"} and args.format != "json" and not args.quiet:
         output.warn(
@@ -381,11 +382,16 @@ def _report(
             "unlock ls`"
         )
     elif waiting:
-        output.say(
+        output.tell(
+            args,
             f"without this change: {', '.join(waiting)}; the previous keys still unlock such a "
-            "manager, and it applies the change when it is started and unlocked with one of them"
+            "manager, and it applies the change when it is started and unlocked with one of them",
         )
-    if leaver:
+    if leaver and output.is_for_people(args):
+        output.tell(args, " ".join(LEAVER[:2]))
+        output.say(LEAVER[2])
+        output.tell(args, " ".join(LEAVER[3:]))
+    elif leaver:
         for part in LEAVER:
             output.say(part)
     ask_for_backup(args, connection)

@@ -13,6 +13,7 @@ from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import is_for_people, print_result, warn
 from strongroom.cluster.protocol.api import nodes as api
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.printable import printable
 
 _COLUMNS: Columns[api.Node] = (
@@ -24,6 +25,18 @@ _COLUMNS: Columns[api.Node] = (
     ("TASKS", lambda node: node.get("tasks")),
     ("LABELS", lambda node: node.get("labels")),
     ("SINCE", lambda node: node.get("state_since")),
+)
+
+
+def _describe_memory(node: api.Node) -> str:
+    from strongroom.cluster.client.readable import MEMORY
+
+    return MEMORY.get(node["strength"], node["strength"])
+
+
+_FOR_PEOPLE: Columns[api.Node] = (
+    ("MEMORY", _describe_memory),
+    ("MOUNTS", lambda _node: None),  # a setting of the agent, which `node inspect` explains
 )
 _RESERVED: Columns[api.Node] = (("RESERVED FOR", lambda node: node.get("reserved_for")),)
 
@@ -91,12 +104,14 @@ def _list(args: Namespace) -> None:
         if matches(args.filter, node.get("name"), node.get("labels"))
     ]
     has_reserved = any(node.get("reserved_for") for node in nodes)
-    print_rows(args, nodes, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
+    columns = (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS
+    print_rows(args, nodes, columns, for_people=_FOR_PEOPLE)
     waiting = [str(node.get("name")) for node in nodes if node.get("waits_for_admission")]
     if waiting:
         warn(
-            f"nodes that get nothing after a restore or revert: {len(waiting)}; admit them with "
-            "`strongroom node admit NAME` (after --new-authorities: `node trust`), or remove them"
+            f"nodes that get nothing after a restore or revert: {len(waiting)}; after "
+            "--new-authorities, they need `node trust`; otherwise remove them, or admit each with "
+            f"`strongroom node admit {'NAME' if waiting[1:] else waiting[0]}`"
         )
     for node in nodes:
         if node.get("rival_address"):
@@ -199,7 +214,7 @@ def _confirm_removal(node: api.Node) -> None:
         return
     name = printable(node["name"])
     sys.stderr.write(
-        f"node {name} is ready and has {tasks} {'task' if tasks == 1 else 'tasks'}. It will wipe "
+        f"node {name} is ready and has {counted(tasks, 'task')}. It will wipe "
         "their secrets immediately, and must join again to return.\nRemove it? [y/N] "
     )
     sys.stderr.flush()

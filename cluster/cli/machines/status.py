@@ -8,7 +8,7 @@ from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client import output
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.summaries import list_api_addresses, qualify_sealed
+from strongroom.cluster.client.summaries import list_api_addresses
 from strongroom.cluster.protocol.api import status as api
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
@@ -57,6 +57,7 @@ def _status(args: Namespace) -> int:
         _print(status)
         for advice in status.get("advice", ()):
             output.say(f"advice: {output.cell(advice)}")
+        _qualify_sealed(args, [manager.get("unlocking") for manager in status["managers"]])
     return _choose_exit_code(args, status)
 
 
@@ -76,6 +77,10 @@ def _show_local_status(args: Namespace) -> int:
         print_local_status(status)
     else:
         _print_local(status)
+        if (cluster := status.get("cluster")) is not None:
+            _qualify_sealed(args, [manager.get("unlocking") for manager in cluster["managers"]])
+        elif status.get("state") != "empty":
+            _qualify_sealed(args, [status.get("unlocking")])
     return _choose_exit_code(args, status.get("cluster"))
 
 
@@ -169,8 +174,13 @@ def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) ->
     if rows:
         output.say("")
         output.print_table(("NAME", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"), rows)
-    if caveat := qualify_sealed(unlocking for _, unlocking in managers):
-        output.warn(caveat)  # scripts read the standard output
+
+
+def _qualify_sealed(args: Namespace, methods: Sequence[Unlocking | None]) -> None:
+    """Say what the table's word "sealed" assumes. A timer runs `--check`, so that stays silent."""
+    # A manager knows how it is unlocked, but it sees neither home directories nor deleted files.
+    if not args.check and any(how and how.get("stolen_disk") == "sealed" for how in methods):
+        output.warn('"sealed" assumes that no unlock key was ever written to that disk')
 
 
 def _counts(nodes: object) -> str:

@@ -1,40 +1,32 @@
 """Formats `strongroom status` for a terminal: a summary, each problem and its fix, then details."""
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.output import cell
-from strongroom.cluster.client.readable import counted, exact_time
+from strongroom.cluster.client.rewording import reword
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_table import print_fitted
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.api.status import ClusterSummary, Exposure, Finding, Fix, Status
 from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
 from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.plurals import counted
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.admin import LocalStatus
 
-_TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
-_IF_NO_KEY: Final = "if no unlock key was ever written to that disk"
 _UNLOCKING: Final = {
-    "operator": "an operator enters the key. That protects the secrets against theft of the "
-    f"machine or its disk, {_IF_NO_KEY}.",
-    "tpm": "automatic, with the TPM. That protects the secrets against theft of the disk alone, "
-    f"{_IF_NO_KEY}, but not against theft of the whole machine.",
-    "host-key": "automatic, with a key on the same disk. That does not protect the secrets against "
-    "theft of the machine or its disk.",
-    "credential": "automatic, with a systemd credential. That protects the secrets against theft "
-    "of the disk only if the key is elsewhere, and not against theft of the whole machine.",
-    "command": "automatic, with a key from a command. That protects the secrets against theft of "
-    "the machine or its disk only if the thief cannot get the key in the same way.",
-    "file": "automatic, with a key file. That protects the secrets against theft of the machine or "
-    "its disk only if the thief does not get that file too.",
+    "operator": "by an operator; a stolen disk is sealed if no key was ever on it",
+    "tpm": "by the TPM; a disk stolen alone is sealed if no key was ever on it",
+    "host-key": "by a key on the same disk; whoever steals it can read the secrets",
+    "credential": "by a systemd credential; whoever steals the machine has the secrets",
+    "command": "by a command; a thief who can run it too can read the secrets",
+    "file": "by a key file; a thief who gets that file too can read the secrets",
 }
-"""What each source of the unlock key protects: the table of `manager.keys.unlocking`, in words."""
+"""What each source of the unlock key protects: the table of `manager.keys.unlocking`, in a line."""
 
 
 class _Steps(NamedTuple):
@@ -93,7 +85,8 @@ def print_local_status(status: "LocalStatus") -> None:
         if text:
             write_wrapped(text, first=f"  {term}: ")
     _print_steps(_list_start_steps(state))
-    if state != "empty":
+    if state != "empty" and status.get("unlocking"):
+        write_line()
         _print_unlocking([(name, status.get("unlocking"))])
 
 
@@ -139,16 +132,15 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
     unhealthy = sum(problem.is_unhealthy for problem in problems)
     managers = status["managers"]
     ready = sum(manager.get("state") == "ready" for manager in managers)
-    members = f"{ready} of {counted(len(managers), 'manager')}"
+    members = f"Ready: {ready} of {counted(len(managers), 'manager')}"
     is_cut_off = any(finding.get("code") == Code.NO_MAJORITY for finding in status["findings"])
     nodes = None if is_cut_off else status.get("nodes")  # their recorded states may be outdated
     awaited = {"manager": len(managers) - ready}
     if nodes and (total := sum(nodes.values())):
         awaited["node"] = total - nodes.get("ready", 0)
-        members += f" and {nodes.get('ready', 0):,} of {counted(total, 'node')} are ready."
+        members += f" and {nodes.get('ready', 0):,} of {counted(total, 'node')}."
     else:
-        members += " is ready" if ready == 1 else " are ready"
-        members += "." if nodes is None else ", and there is no node."
+        members += "." if nodes is None else ". There is no node."
     verdict, tone = "No problem", Tone.GOOD
     if unhealthy:
         verdict, tone = counted(unhealthy, "problem"), Tone.BAD
@@ -189,7 +181,7 @@ def _print_steps(steps: _Steps) -> None:
 
 
 def _as_sentence(text: str) -> str:
-    return _TIME.sub(lambda found: f"{exact_time(found[0])} UTC", text) + "."
+    return f"{reword(text)}."
 
 
 def _print_heading(heading: str, tone: Tone) -> None:
@@ -214,7 +206,6 @@ def _print_cluster(status: ClusterSummary, omission: str) -> None:
         ],
         exact=True,
     )
-    _print_unlocking([(manager.get("name"), manager.get("unlocking")) for manager in managers])
     engine = status.get("engine")
     counts = (status.get("secrets"), "secret"), (status.get("services"), "service")
     stored = [counted(number, noun) for number, noun in counts if number is not None]
@@ -225,28 +216,31 @@ def _print_cluster(status: ClusterSummary, omission: str) -> None:
     )
     write_line()
     for term, text in (
-        ("store", ", ".join([*stored, f"key epoch {cell(status.get('key_epoch'))}"])),
+        ("store", ", ".join([*stored, f"encryption key {cell(status.get('key_epoch'))}"])),
         ("cluster", f"{cell(status.get('cluster_id'))} ({cell(status.get('trust_domain'))})"),
-        ("incarnation", status.get("incarnation") if was_restored else None),
-        ("before it", status.get("previous_incarnation")),
+        ("this copy", status.get("incarnation") if was_restored else None),
+        ("made from", status.get("previous_incarnation")),
     ):
         if text:
-            write_wrapped(text, first=Span(f"{term:<13}", Tone.FAINT))
-    if omission:
+            _print_term(term, text)
+    if omission:  # a temporary cluster cannot restart
         write_line()
         write_wrapped(Span(omission, Tone.FAINT))
+    else:
+        _print_unlocking([(manager.get("name"), manager.get("unlocking")) for manager in managers])
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
-    """Say how each manager is unlocked, and what that protects; once for each method."""
+    """Say how the managers are unlocked after a restart, and what that protects."""
     names: dict[str, list[str]] = {}
     for name, unlocking in managers:
         if unlocking is not None:  # a manager of 0.1.0 does not send it
             names.setdefault(cell(unlocking.get("by")), []).append(cell(name))
-    if not names:
-        return
-    _print_heading("Unlocking after a restart", Tone.STRONG)
     for method, alike in names.items():
-        text = _UNLOCKING.get(method, f"{method}. What that protects is not known.")
-        write_wrapped(f"{', '.join(alike)}: {text}", first="- ")
-    write_wrapped("Root on an unlocked manager can always read the secrets.", first="- ")
+        text = _UNLOCKING.get(method, f"by {method}; what that protects is not known")
+        is_for_all = len(alike) == len(managers)
+        _print_term("unlocking", text if is_for_all else f"{', '.join(alike)}: {text}")
+
+
+def _print_term(term: str, text: str) -> None:
+    write_wrapped(text, first=Span(f"{term:<13}", Tone.FAINT))

@@ -9,7 +9,7 @@ from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG, UNKNOWN_CONTEXT, ClusterFlag
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.layouts import print_object, print_rows
-from strongroom.cluster.client.output import say, warn
+from strongroom.cluster.client.output import say, tell, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import api_address
 from strongroom.cluster.protocol.parsing import flag
@@ -118,9 +118,10 @@ def _remove(args: Namespace) -> None:
     files.remove(args.name)
     # The certificate belongs to the removed context's cluster, which no other may reach.
     CLUSTER_FLAG.set(ClusterFlag(UNKNOWN_CONTEXT if files.names() else None))
-    say(
+    tell(
+        args,
         f"context {args.name} removed; to revoke its certificate too, an admin can run "
-        f"`strongroom operator rm {operator}`"
+        f"`strongroom operator rm {operator}`",
     )
     if files.names():
         try:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.output import is_for_people, print_result, say, warn
+from strongroom.cluster.client.output import is_for_people, note, print_result, say, tell, warn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -63,7 +63,7 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
     if more:
         say(f"and {more} more; see `strongroom operator leftovers {name}`")
     _print_root_rotation(args, leftovers)
-    say(f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
+    tell(args, f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
 
 
 def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
@@ -95,7 +95,7 @@ def _list(args: Namespace) -> None:
     if not args.quiet and args.format != "json":
         _print_root_rotation(args, leftovers)
     if not leftovers and not args.quiet:
-        warn("nothing is left to remove or accept, as far as the store records who made what")
+        note("nothing is left to remove or accept, as far as the store records who made what")
 
 
 def _accept(args: Namespace) -> None:

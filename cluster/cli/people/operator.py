@@ -1,8 +1,11 @@
 """`strongroom operator`: manages operators, and obtains or renews an operator's certificate."""
 
 import os
+import shlex
 from argparse import SUPPRESS, Namespace
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from strongroom.cluster.cli.people.leftovers import (
     add_leftover_verbs,
@@ -17,6 +20,7 @@ from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import is_for_people, print_result, say, warn
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import operators as api
+from strongroom.cluster.protocol.api.status import read_status
 
 _COLUMNS: Columns[api.Operator] = (
     ("NAME", lambda operator: operator.get("name")),
@@ -156,13 +160,23 @@ def _add(args: Namespace) -> int:
         expiry=lambda operator: operator.get("token_expires_at"),
     )
     if is_for_people(args):
-        file = "" if args.output in {None, "-"} else " --token-file FILE"
-        again = ", with --again if they still have their context" if args.again else ""
+        enrol = ["strongroom", "operator", "enrol", "--manager", _find_join_address(connection)]
+        enrol += [] if args.output in {None, "-"} else ["--token-file", Path(args.output).name]
+        again = "; they add --again if they still have their context" if args.again else ""
         warn(
-            f"give the token and a manager's address to {args.name}; on their own machine or "
-            f"account, they run `strongroom operator enrol --manager HOST{file}`{again}"
+            f"give the token to {args.name}; on their own machine or account, they run "
+            f"`{shlex.join(enrol)}`{again}"
         )
     return code
+
+
+def _find_join_address(connection: Connection) -> str:
+    """Return the address at which a ready manager accepts enrolments, or a placeholder."""
+    with suppress(errors.ClusterError, TimeoutError):  # the token is issued already
+        for manager in connection.send(read_status())["managers"]:
+            if manager.get("state") == "ready" and manager.get("join_address"):
+                return manager["join_address"]
+    return "HOST"
 
 
 def _list(args: Namespace) -> None:

@@ -127,7 +127,7 @@ def generate(args: Namespace) -> api.SecretCreated:
     created = connect(args).send(api.generate_secret(args.name, body=body))
     if args.format == "table" and not args.quiet:
         for line in cautions.of_private_key(args.name, args.generate):
-            output.warn(line)
+            output.note(line)
     return created
 
 

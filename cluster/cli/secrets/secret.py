@@ -5,6 +5,7 @@ Values are read from files or standard input, and no command prints them.
 
 from argparse import Namespace
 from collections import Counter
+from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
@@ -13,7 +14,7 @@ from strongroom.cluster.cli.shared import bulk, inspecting
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_label_change, set_api_handler
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.client import cautions, layouts, output
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
@@ -29,11 +30,24 @@ def _primary(secret: api.Secret) -> api.Version | None:
     return None
 
 
-def _state(secret: api.Secret) -> str:
+def _state(paused: Container[str], secret: api.Secret) -> str:
     if secret.get("must_rotate"):
         return "must rotate"
     rotation = secret.get("rotation")
-    return "failing" if rotation is not None and rotation.get("failing") else ""
+    if rotation is not None and rotation.get("failing"):
+        return "failing"
+    return "paused" if secret["name"] in paused else ""
+
+
+def _fetch_paused(connection: Connection) -> set[str]:
+    """Return the names of the secrets whose rollout has paused, as after a program's failure."""
+    from strongroom.cluster.protocol.api.rollouts import list_rollouts
+
+    with suppress(ClusterError):  # such as a manager of 0.1.0, which lists no rollouts
+        rollouts = connection.send(list_rollouts())["rollouts"]
+        paused = (rollout for rollout in rollouts if rollout.get("state") == "paused")
+        return {rollout["name"] for rollout in paused if rollout["what"] == "rotate"}
+    return set()
 
 
 _COLUMNS: layouts.Columns[api.Secret] = (
@@ -99,18 +113,21 @@ def _add_all(verbs: Verbs) -> None:
 def _list(args: Namespace) -> None:
     labels = bulk.label_filters(args.filter)
     request = api.list_secrets(label=labels, primary_only=args.format != "json")
+    connection = connect(args)
     secrets = [
         secret
-        for page in connect(args).pages(request)
+        for page in connection.pages(request)
         for secret in page["secrets"]
         if bulk.matches(args.filter, secret.get("name"), secret.get("labels"))
     ]
     has_confined = any(secret.get("confined_to") for secret in secrets)
     columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
+    is_summarised = output.is_for_people(args)
+    state = partial(_state, _fetch_paused(connection) if is_summarised else ())
     layouts.print_rows(
-        args, secrets, columns, for_people=[("USED BY", bulk.list_users), ("STATE", _state)]
+        args, secrets, columns, for_people=[("USED BY", bulk.list_users), ("STATE", state)]
     )
-    if is_summarised := output.is_for_people(args):
+    if is_summarised:
         reasons = Counter(filter(None, (row.get("must_rotate") for row in secrets)))
         for reason, count in reasons.items():
             output.warn(f"{count} of these secrets {reason}")

@@ -18,10 +18,12 @@ from strongroom.cluster.client.output import (
     cell,
     clear_progress,
     complain,
+    is_for_people,
     print_json,
     print_result,
     say,
     show_progress,
+    tell,
     warn,
 )
 from strongroom.cluster.protocol.api import rotations as api
@@ -275,10 +277,12 @@ def _report(
     since = str(started.get("requested_at") or rotation.get("started_at"))
     revoked = rotation_report.revoked_since(progress, since)
     if args.format != "json":
-        where = _describe_delivery(connection, args.name, rollout)
+        where = f"is {_describe_delivery(connection, args.name, rollout)}"
+        if is_for_people(args):
+            where = _describe_like_given_value(rollout) or where
         lines = rotation_report.describe_result(where, progress, rotation, revoked)
         for line in [args.name] if args.quiet else lines:
-            say(line)
+            tell(args, line)
     for line in rotation_report.describe_remains(progress, rotation, revoked):
         warn(line)
     code = ExitCode.DONE if rollout is None else _report_missing(rotation, rollout)
@@ -369,6 +373,19 @@ def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgre
         return rollout_report.describe_no_tasks(rollout)
     return (
         f"in place on {rollout_report.describe_reach(rollout)}" if rollout["reached"] else "primary"
+    )
+
+
+def _describe_like_given_value(rollout: RolloutProgress | None) -> str:
+    """Return the words that the rotation of a given value has for the same result, or ""."""
+    if rollout is None:
+        return ""
+    if not rollout.get("total"):
+        return f"is {rollout_report.describe_no_tasks(rollout)}"
+    if not rollout["reached"] or rollout.get("state") in {"failed", "paused"}:
+        return "is stored"
+    return (
+        f"on {rollout_report.describe_reach(rollout)} in {rollout_report.describe_elapsed(rollout)}"
     )
 
 

@@ -235,7 +235,7 @@ def _update(args: Namespace) -> int:
     has_settings = _validate_settings(args)
     if (code := _update_restrictions(args, has_settings=has_settings)) is not None:
         if code == output.ExitCode.DONE and not args.dry_run:
-            _warn_of_unchanged_value(args, None)
+            _warn_of_unchanged_value(args)
         return code
     connection = connect(args)
     response: api.SecretUpdated = {"name": args.name}
@@ -261,34 +261,29 @@ def _update(args: Namespace) -> int:
         secret_rotation.warn_of_owed(
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
-    schedule = scheduled.get("schedule") if scheduled is not None else None
     if destroyed := response.get("destroys"):
         output.warn(
             f"--keep {args.keep} destroys {_describe_versions(destroyed)} of secret {args.name}; "
             "to get a value back from a backup, see docs/how-to/undo.md#a-wrong-value"
         )
-    # Whoever sets --keep expects no new value, and may be about to lose old ones.
     # An encryption key has had a warning against a new value.
-    is_key = scheduled is not None and scheduled.get("read_once") == read_once.KEY
-    if (args.keep is None or schedule is not None) and not is_key:
-        _warn_of_unchanged_value(args, schedule)
+    if scheduled is None or scheduled.get("read_once") != read_once.KEY:
+        _warn_of_unchanged_value(args)
     return output.ExitCode.DONE
 
 
-def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | None) -> None:
-    """Warn that `secret update` stores no new value, unlike `update` in other tools."""
+def _warn_of_unchanged_value(args: Namespace) -> None:
+    """Warn a user who seems to expect a new value, which `update` stores in other tools."""
+    from strongroom.cluster.client.credentials import has_piped_input
+
     rotate = f"strongroom secret rotate {args.name}"
-    if schedule is None:
-        with_hook = "" if args.no_hook else ", with --generate if the secret has a hook"
-        output.warn(f"`secret update` changes no value; for a new one, use `{rotate}`{with_hook}")
-        return
-    when = "when a node that had it is evicted"
-    if schedule["next_at"]:
-        when = f"at {schedule['next_at']}, or earlier {when}"
-    output.warn(
-        f"`secret update` changes no value; a generated one replaces it {when}; to replace it "
-        f"now, run `{rotate} --generate`"
-    )
+    if has_piped_input():
+        output.warn(f"`secret update` changes no value; to store the one you gave, use `{rotate}`")
+    elif args.generate and not (args.rotate_every or args.hook or args.no_hook):
+        output.warn(
+            "`secret update` changes no value, only how the next one is generated; to replace it "
+            f"now, run `{rotate} --generate`"
+        )
 
 
 def _abandon_revocation(
@@ -340,8 +335,10 @@ def _prune_one(connection: Connection, name: str, args: Namespace) -> api.Secret
 
 
 def _describe_versions(numbers: Sequence[int]) -> str:
-    """Format version numbers as "versions 1,2", so that they are not mistaken for counts."""
-    return f"version{'s' * (len(numbers) > 1)} {output.cell(numbers)}" if numbers else "none"
+    """Format version numbers as "versions 1, 2", so that they are not mistaken for counts."""
+    return (
+        f"version{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}" if numbers else "none"
+    )
 
 
 def _fetch_all_names(connection: Connection) -> Sequence[str]:

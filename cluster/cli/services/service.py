@@ -166,7 +166,7 @@ def _create(args: Namespace) -> int:
     if is_delivered and output.is_for_people(args) and not args.volume:
         where = "" if get_dev_directory() else " on its node, as root,"
         command = f"strongroom-agent exec --service {args.name} -- PROGRAM"
-        layouts.tell(args, f"start its program{where} with `{command}`")
+        output.tell(args, f"start its program{where} with `{command}`")
     return code
 
 
@@ -199,9 +199,8 @@ def _list(args: Namespace) -> None:
         if matches(args.filter, service.get("name"), service["spec"].get("labels"))
     ]
     has_configs = any(_sources(service, config=True) for service in services)
-    layouts.print_rows(
-        args, services, [column for column in _COLUMNS if has_configs or column[0] != "CONFIGS"]
-    )
+    columns = [column for column in _COLUMNS if has_configs or column[0] != "CONFIGS"]
+    layouts.print_rows(args, services, columns, for_people=[("SPEC", lambda _service: None)])
 
 
 def _inspect(args: Namespace) -> int:

@@ -11,6 +11,7 @@ from strongroom.cluster.client.layouts import Columns
 from strongroom.cluster.client.output import as_text, cell, is_for_people, print_json, say
 from strongroom.cluster.client.task_report import describe_state
 from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.task_states import LEAST_LOADED
 
 
 class _TaskWithBlocked(api.Task):
@@ -106,6 +107,8 @@ def _get_state(row: _Row) -> str | None:
 def _describe_reason(row: _Row) -> str:
     """Return why a task has moved, which may quote its node, or our advice if it has no node."""
     reason = row.get("reason") or ""
+    if reason == LEAST_LOADED:
+        return ""  # the usual case explains nothing, and beside an error it would seem its cause
     return as_text(reason) if row.get("node") else reason
 
 

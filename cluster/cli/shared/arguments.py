@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NoReturn, cast
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.output import ExitCode, complain, warn
+from strongroom.cluster.client.output import ExitCode, complain, person_reads_errors, warn
 
 DEFAULT_TIMEOUT_S = 30.0
 
@@ -131,10 +131,16 @@ class Parser(argparse.ArgumentParser):
         if message.endswith("expected one argument"):
             message += " (write --FLAG=VALUE for a value that starts with -)"
         if self.verbs and message.endswith("required: COMMAND"):
+            if person_reads_errors():
+                self.print_help(sys.stderr)
+                raise SystemExit(ExitCode.USAGE)
             message += f"; choose from {', '.join(self.verbs)}"
         message = re.sub(r"ignored explicit argument .*", "takes no value", message)
         # Only for an argparse that no longer calls `_check_value`.
         message = re.sub(r"(?s)invalid choice: .*", "invalid choice", message)
+        has_remedy = message.startswith("argument ") or "`" in message
+        if has_remedy and person_reads_errors():
+            raise SystemExit(complain(message, ExitCode.USAGE))
         see = " See" if message.endswith("?") else "; see"
         raise SystemExit(complain(f"{message}{see} `{self.prog} --help`", ExitCode.USAGE))
 

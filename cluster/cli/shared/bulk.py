@@ -183,12 +183,16 @@ def list_users(usage: Usage) -> list[str]:
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return `names`, with an extra entry such as "3 of others" if any names are hidden.
+    """Return `names`, with an extra entry such as "3 of other teams" if any names are hidden.
 
     `others` counts the objects that the operator is not allowed to see. The extra entry comes
     first, so that it stays visible if the list is truncated.
     """
-    return [f"{others} of others", *names] if others else list(names)
+    return (
+        [f"{others} of another team" if others == 1 else f"{others} of other teams", *names]
+        if others
+        else list(names)
+    )
 
 
 def names_cell(names: Sequence[str] | None, others: int | None) -> str:

@@ -28,6 +28,10 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     _NEW_CONFIG: ("config edit", "config rotate", "config update"),
     "use `strongroom secret ls`": ("kv", "list", "ls"),
     "use `strongroom secret rm NAME`": ("kv delete", "kv destroy"),
+    "use `strongroom secret versions NAME`, or for who changed it `strongroom audit query "
+    "--resource secret/NAME`": ("secret history", "secret log"),
+    "people are operators: use `strongroom operator add NAME --role ROLE`, or "
+    "`strongroom operator ls`": ("user", "users"),
     "use `strongroom secret rollback NAME`": ("kv rollback",),
     "use `strongroom secret rotate NAME`": ("rotate", "kv patch", "secret patch", "secret edit"),
     "use `strongroom backup create FILE`, then `strongroom backup export FILE --unlock-key-file "

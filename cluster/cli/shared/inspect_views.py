@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from strongroom.cluster.cli.shared.bulk import list_users
 from strongroom.cluster.client import readable, rollout_report
+from strongroom.cluster.client.rewording import reword
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_fields import print_fields
 from strongroom.cluster.client.terminal_table import SEE_ALL, describe
@@ -14,6 +15,9 @@ from strongroom.cluster.protocol.api.rotations import Schedule
 from strongroom.cluster.protocol.api.service_specs import Reference, UpdateDraft
 from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.parsing import format_duration
+from strongroom.cluster.protocol.plurals import counted
+
+_MOUNTS: Final = {"kernel": "made by the agent", "given": "given to the agent, as by Docker"}
 
 
 def _show_secret(secret: secrets.Secret) -> None:
@@ -30,7 +34,9 @@ def _show_secret(secret: secrets.Secret) -> None:
         if rotation.get("failing"):
             write_wrapped(Span(f"Its last rotation fails: {rotation.get('error')};", Tone.BAD), see)
         elif not rotation["done"]:
-            write_wrapped(Span(f"A rotation is in step {rotation['step']};", Tone.WARN), see)
+            write_wrapped(
+                Span(reword(f"A rotation is in step {rotation['step']};"), Tone.WARN), see
+            )
     versions = [
         {
             "version": stored["number"],
@@ -57,15 +63,15 @@ def _describe_schedule(schedule: Schedule) -> str:
 def _show_service(service: services.Service) -> None:
     spec, running, desired = service["spec"], service["tasks_running"], service["tasks_desired"]
     failing = service.get("tasks_failing")
-    tasks = f"{running} of {readable.counted(desired, 'task')} placed"
+    tasks = f"{running} of {counted(desired, 'task')} placed"
     tone = Tone.BAD if failing else Tone.GOOD if running >= desired else Tone.WARN
     _print_summary(service["name"], Span(f"{tasks}, {failing} failing" if failing else tasks, tone))
     if reason := service.get("waiting"):
-        write_wrapped(Span(f"{reason}.", Tone.WARN))
+        write_wrapped(Span(f"{reword(reason)}.", Tone.WARN))
     default = UpdateDraft()
     files = spec["references"]
     fields = {
-        "spec": service["spec_number"],
+        "settings": f"v{service['spec_number']}",
         **_without(spec, "references", "update"),
         "health": _with_command_line(spec.get("health")),
         "on_change": _with_command_line(spec.get("on_change")),
@@ -83,7 +89,7 @@ def _show_service(service: services.Service) -> None:
     omitted = ("tasks_running", "tasks_desired", "tasks_failing", "waiting", "spec_number")
     _print_rest(fields, "previous_spec", "owner_labels", *omitted)
     if service.get("previous_spec"):
-        write_wrapped(Span(f"The previous spec is left out; {SEE_ALL}.", Tone.FAINT))
+        write_wrapped(Span(f"The previous settings are left out; {SEE_ALL}.", Tone.FAINT))
 
 
 def _with_command_line(action: Mapping[str, Any] | None) -> dict[str, object] | None:
@@ -110,28 +116,30 @@ def _show_node(node: nodes.NodeDetails) -> None:
         node["name"],
         Span(f"{state},", tone_of(state)),
         Span(f"availability {availability},", tone_of(availability)),
-        readable.counted(node["tasks"], "task"),
+        counted(node["tasks"], "task"),
     )
     if node.get("waits_for_admission"):
         admit = f"`strongroom node admit {node['name']}`"
         write_wrapped(Span("It gets nothing until it is admitted:", Tone.WARN), admit)
     omitted = ("state", "availability", "tasks", "waits_for_admission", "strength")
-    _print_rest({"memory": node.get("strength"), **node}, *omitted)
+    memory = readable.MEMORY.get(node["strength"], node["strength"])
+    mounts = _MOUNTS.get(node["mounts"], node["mounts"])
+    _print_rest({"memory": memory, **node, "mounts": mounts}, *omitted)
 
 
 def show_rollout(rollout: rollouts.RolloutProgress) -> None:
     """Print a rollout's state, the commands to resume or roll it back, and its tasks."""
     state, down = rollout["state"], rollout.get("nodes_down", ())
-    noun = "version" if rollout["what"] == "rotate" else "spec"
+    noun = "version " if rollout["what"] == "rotate" else "settings v"
     change = "rollback to" if rollout_report.is_rollback(rollout) else "rollout of"
     _print_summary(
         rollout["name"],
-        f"the {change} {noun} {rollout['version'] or rollout['spec_number']} is",
+        f"the {change} {noun}{rollout['version'] or rollout['spec_number']} is",
         Span(f"{state.replace('_', ' ')},", tone_of(state)),
         f"on {rollout_report.describe_reach(rollout)}",
     )
     if stop := rollout_report.describe_reason(rollout):
-        write_wrapped("Reason:", _format_value(stop))
+        write_wrapped("Reason:", reword(stop))
     if reason := rollout.get("waiting"):
         write_wrapped("It waits:", Span(reason, Tone.WARN))
     if reason := rollout.get("retained"):
@@ -154,7 +162,7 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         }
         for target in rollout["targets"]
     ]
-    before = f"{noun} {rollout['before']}" if rollout.get("before") else ""
+    before = f"{noun}{rollout['before']}" if rollout.get("before") else ""
     omitted = (
         "what",
         "version",

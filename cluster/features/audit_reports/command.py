@@ -30,6 +30,7 @@ from strongroom.cluster.client.output import (
     cell,
     complain,
     is_for_people,
+    note,
     print_json,
     say,
     show_progress,
@@ -323,7 +324,7 @@ def _query(args: Namespace) -> None:
             advice = "refusals, reads, backups and joins have no request id; search by --caller"
         if args.refused:
             advice = f"a refusal can take about 15 seconds to appear; {advice}"
-        warn(f"no entry matches; {advice}")
+        note(f"no entry matches; {advice}")
 
 
 def _print_legend(args: Namespace) -> None:
@@ -443,7 +444,7 @@ def _export(args: Namespace) -> None:
             if args.file != "-" and number % api.MAX_ENTRIES == 0:
                 show_progress(f"{number} entries written")
     if args.file != "-":
-        warn(f"{number} entries written to {args.file}")
+        note(f"{number} entries written to {args.file}")
     if args.file != "-" and args.archive is None:
         # After the last page, so that the checkpoint covers all entries in the file.
         _write_checkpoint(connection, f"{args.file}{SUFFIX}")
@@ -457,7 +458,7 @@ def _archives(args: Namespace) -> int:
     rows = response["archives"]
     print_rows(args, rows, _ARCHIVES, exact=True)
     if not rows:
-        warn("this manager has no export files")
+        note("this manager has no export files")
     if response.get("whole") is not True:
         return complain("an export file is damaged or missing; see docs/how-to/audit.md#integrity")
     return ExitCode.DONE
@@ -569,7 +570,7 @@ def _write_checkpoint(connection: Connection, name: str) -> None:
     with new_file(name) as file:
         file.write(content)
     if name != "-":
-        warn(f"signed checkpoint written to {name}")
+        note(f"signed checkpoint written to {name}")
 
 
 @contextmanager

@@ -6,9 +6,10 @@ from strongroom.cluster.client import readable
 from strongroom.cluster.client.audit_entries import describe_changes, fold_routine, with_names
 from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.rewording import reword
 from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
-from strongroom.cluster.client.terminal_table import TIME
 from strongroom.cluster.protocol.api.audit import AuditLogEntry, AuditVerdict
+from strongroom.cluster.protocol.plurals import counted
 
 
 def print_legend() -> None:
@@ -52,7 +53,7 @@ def print_verdict(verdict: AuditVerdict, compared: str, names: ManagerNames) -> 
     def print_row(term: str, *parts: str | Span) -> None:
         write_wrapped(*parts, first=Span(f"{term:<13}", Tone.FAINT))
 
-    print_row("chains", f"{len(verdict['chains'])} with {cell(verdict.get('links'))} links")
+    print_row("chains", f"{len(verdict['chains'])} with {counted(verdict['links'], 'link')}")
     print_row("records", f"{cell(verdict.get('records'))} compared with them")
     # The API calls the end of the archives a checkpoint too, but it is not a signed one.
     if end := verdict.get("checkpoint"):
@@ -61,8 +62,7 @@ def print_verdict(verdict: AuditVerdict, compared: str, names: ManagerNames) -> 
             "archived", f"older entries, last at {readable.exact_time(end['at'])} UTC in {place}"
         )
     if compared:
-        compared = TIME.sub(lambda found: f"{readable.exact_time(found[0])} UTC", compared)
-        print_row("compared", names.insert_names(compared))
+        print_row("compared", names.insert_names(reword(compared)))
     result = Span("OK,", Tone.GOOD) if verdict.get("whole") is True else Span("FAILED,", Tone.BAD)
     print_row("verdict", result, f"at revision {cell(verdict.get('revision'))}")
     for wrong in verdict["wrong"]:

@@ -24,6 +24,7 @@ from strongroom.cluster.host.memory import is_tmpfs
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, StorageFull
 from strongroom.cluster.protocol.ids import check_name
+from strongroom.cluster.protocol.plurals import counted
 
 _EXAMPLE: Final = "--output /dev/shm/exported"
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
@@ -71,7 +72,7 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
     count = len(export.chosen)
     where = "" if to_pipe else f" to {args.output}; delete that directory when you are done"
     as_of = iso_time(export.backup.cover.head.at)
-    warn(f"exported {count} secret{'s' * (count != 1)} as of {as_of}{where}")
+    warn(f"exported {counted(count, 'secret')} as of {as_of}{where}")
     return ExitCode.DONE
 
 

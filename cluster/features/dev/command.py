@@ -96,8 +96,11 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
     lines = []
     if not args.quiet:
         until = "the command ends" if args.words else "you exit this shell"
+        lines += [f"A temporary cluster is ready. It is deleted when {until}."]
+    # A person who runs one command wants its output. A script may read the addresses.
+    is_brief = args.quiet or (args.words and sys.stderr.isatty())
+    if not is_brief:
         lines += [
-            f"A temporary cluster is ready. It is deleted when {until}.",
             f"Web page: {cluster.page_address}",
             f"Files of services: ${dev_paths.VARIABLE}/{dev_paths.SECRETS}/SERVICE/",
         ]
@@ -108,7 +111,7 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
         cluster.isolation, cluster.obstacle, is_swapped=is_swapped
     ):
         lines += fit_error(warning, sys.stderr).splitlines()
-    if not args.quiet and sys.stderr.isatty():
+    if not is_brief and sys.stderr.isatty():
         if docker_exec := format_docker_exec():
             lines += ["A second terminal must first enter this container:", f"  {docker_exec}"]
         lines += [

@@ -14,7 +14,7 @@ from strongroom.cluster.client.output import (
     complain,
     print_json,
     print_result,
-    say,
+    tell,
     warn,
 )
 from strongroom.cluster.protocol.api import signing as api
@@ -221,7 +221,7 @@ def _check(args: Namespace) -> int:
     if args.format != "json" and not args.quiet:
         teams = " and ".join(service["required"])
         reason = f"it is signed by {teams}" if teams else "the service has no signing policy"
-        say(f"service {args.service} admits {digests[0]}: {reason}")
+        tell(args, f"service {args.service} admits {digests[0]}: {reason}")
     return ExitCode.DONE
 
 

@@ -4,8 +4,8 @@ from argparse import Namespace
 
 from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.layouts import Columns, print_rows, tell
-from strongroom.cluster.client.output import cell, print_json, say
+from strongroom.cluster.client.layouts import Columns, print_rows
+from strongroom.cluster.client.output import cell, print_json, say, tell
 from strongroom.cluster.protocol.api import access as api
 
 

@@ -9,6 +9,7 @@ from markupsafe import Markup, escape
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import exact_time, size, who
 from strongroom.cluster.protocol.parsing import format_duration
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.printable import printable
 
 _CELL_START: Final = re.compile(r"<(tr|td)\b")
@@ -37,6 +38,7 @@ def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "cell": cell,
+    "counted": counted,
     "duration": format_duration,
     "exact_time": exact_time,
     "size": size,

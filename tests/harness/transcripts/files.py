@@ -44,6 +44,17 @@ def check_transcript(path: Path) -> None:
         pytest.fail("\n".join([*diff, "", advice]), pytrace=False)
 
 
+def read_commands(path: Path) -> list[tuple[str, list[str]]]:
+    """Return each command of a transcript, with the recorded lines of its result."""
+    commands: list[tuple[str, list[str]]] = []
+    for line in path.read_text(encoding="utf-8").splitlines():
+        if line.startswith("$"):
+            commands.append((line[1:].strip(), []))
+        elif line and not line.startswith("#"):
+            commands[-1][1].append(line)
+    return commands
+
+
 def format_result(code: int, stdout: str, stderr: str) -> list[str]:
     """Return the lines that a transcript shows below a command."""
     exit_code = [f"[{code}]"] if code else []

@@ -61,7 +61,7 @@ def test_get_with_a_service_advises_exec_on_its_own_line(capsys, monkeypatch):
 def test_error_of_exec_is_laid_out_on_a_terminal(capfd, monkeypatch):
     use_terminal(monkeypatch, sys.stderr)
     launch.complain("see `strongroom status`")
-    assert capfd.readouterr().err == "strongroom-agent exec: see\n    strongroom status\n"
+    assert capfd.readouterr().err == "strongroom-agent exec: see:\n    strongroom status\n"
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_error_of_exec_is_laid_out_on_a_terminal(capfd, monkeypatch):
         (f"open http://{'a-b/' * 20} now", f"open\nhttp://{'a-b/' * 20}\n  now"),
         (
             "the remaining managers tolerate no failure; see `strongroom status`",
-            "the remaining managers tolerate no\n  failure; see\n    strongroom status",
+            "the remaining managers tolerate no\n  failure; see:\n    strongroom status",
         ),
     ],
 )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import new_name
 from strongroom.cluster.protocol.errors import AlreadyExists
 from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
@@ -25,11 +26,13 @@ def build_renewal_handler(authority, manager, role="admin"):
     )
 
 
-@pytest.mark.parametrize(("role", "imports"), [("deployer", True), ("backup", False)])
+@pytest.mark.parametrize("imports", [True, False])
 def test_certificate_renewal_warns_once_that_copies_of_the_old_certificate_will_expire(
-    run, authority, manager, expiry, role, imports
+    run, authority, manager, expiry, imports
 ):
-    manager.on("POST /v1/renew", build_renewal_handler(authority, manager, role))
+    if imports:
+        ContextFiles(read_settings()).remember_import("lab")
+    manager.on("POST /v1/renew", build_renewal_handler(authority, manager))
     first, second = (run("secret", "ls", "--format", "json") for _ in range(2))
     assert expiry in first.err
     assert ("--rotate" in first.err) == imports
@@ -44,7 +47,6 @@ def test_renewal_on_admin_socket_prints_the_expiry_date_of_the_old_certificate(
     admin.on("POST /admin/operator-renew", build_renewal_handler(authority, manager))
     errors = run("operator", "renew", "alice", "--admin-socket", admin.endpoint).err
     assert expiry in errors
-    assert "--rotate" in errors
 
 
 def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry):

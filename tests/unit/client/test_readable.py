@@ -35,4 +35,4 @@ def test_formatted_duration_parses_to_the_same_value(seconds):
 
 @pytest.mark.parametrize("count", [0, 1, 2, 1_023, 1_024, 511_999, 2**31, 2**41])
 def test_size_is_formatted_in_binary_units(count):
-    assert size(count) == do_filesizeformat(count, binary=True)
+    assert size(count) == do_filesizeformat(count, binary=True).replace("Byte", "byte")

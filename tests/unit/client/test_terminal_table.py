@@ -34,11 +34,31 @@ def test_table_never_truncates_a_name():
     assert render_table(20, ("NAME",), [("x" * 64,)]) == ["NAME", "x" * 64]
 
 
-def test_narrow_table_drops_the_least_important_column_and_says_so():
-    rows = [(f"s{n}", n, f"node-{n}") for n in range(9)]
-    lines = render_table(20, ("NAME", "SIZE", "USED BY"), rows)
+def test_narrow_table_drops_a_minor_column_silently_and_names_any_other():
+    rows = [(f"s{n}", n, f"node-{n}", f"a=long-label-{n}") for n in range(9)]
+    lines = render_table(20, ("NAME", "SIZE", "USED BY", "LABELS"), rows)
     assert lines[:2] == ["NAME  USED BY", "s0    node-0"]
-    assert " ".join(lines[10:]).startswith("No room for SIZE; see `--format table`")
+    assert " ".join(lines[10:]).startswith("No room for LABELS; see `--format table`")
+
+
+def test_failed_task_keeps_its_state_in_the_table_and_its_error_below():
+    headings = "NODE", "STATE", "SECRET", "TARGET", "VERSION", "MOUNTED", "SINCE", "ERROR"
+    name, error = "shop-database-url-cbe299d0-", "the program failed after its restart"
+    rows = [
+        ("dev-node", "restart failed", f"{name}{n}", f"DATABASE_URL_{n}", n, n, "just now", error)
+        for n in range(6)
+    ]
+    lines = render_table(80, headings, rows)
+    assert lines[0].split()[:3] == ["NODE", "STATE", "SECRET"]
+    assert lines[-1] == f"  error in all rows: {error}"
+
+
+def test_minor_columns_make_room_for_a_whole_list():
+    rows = [("red", ["red-password", "blue-password"], "just now")]
+    assert render_table(42, ("NAME", "SECRETS", "UPDATED"), rows) == [
+        "NAME  SECRETS",
+        "red   red-password, blue-password",
+    ]
 
 
 def test_narrow_table_prints_columns_that_do_not_fit_as_notes_below_the_rows():
@@ -52,9 +72,8 @@ def test_narrow_table_prints_columns_that_do_not_fit_as_notes_below_the_rows():
         "    `strongroom node ls`",
         "n2",
         "n3",
-        "In every row:",
-        "  zone: a value that all rows",
-        "    share",
+        "  zone in all rows: a value",
+        "    that all rows share",
     ]
 
 
@@ -63,7 +82,7 @@ def test_one_long_node_name_does_not_push_the_version_columns_out_of_a_table():
     rows = [("n1", "running", f"shop-api-password-{n}", n, n, f"{n} min ago") for n in range(7)]
     lines = render_table(80, headings, [*rows, ("n" * 37, "shutdown", None, None, None, None)])
     assert lines[0].split() == ["NODE", "SECRET", "VERSION", "MOUNTED"]
-    assert lines[8] == "  in the 7 rows above, DESIRED is running"
+    assert lines[8] == "  desired in these 7 rows: running"
     assert lines[10] == "  desired: shutdown"
 
 

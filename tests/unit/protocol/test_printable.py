@@ -40,20 +40,47 @@ def test_wide_characters_count_as_two_columns():
     ],
 )
 def test_command_stands_unbroken_and_without_punctuation_on_its_own_line(command):
-    lines = show(f"fix it with `{command}`, then retry")
-    assert lines == ["fix it with", f"    {command}", "  then retry"]
+    lines = show(f"fix it with `{command}`; then retry")
+    assert lines == ["fix it with:", f"    {command}", "  then retry"]
+
+
+def test_command_within_a_sentence_stays_there_unbroken():
+    assert show("first run `strongroom node ls` as root, or `strongroom status` here", 29) == [
+        "first run",
+        "  `strongroom node ls` as",
+        "  root, or",
+        "  `strongroom status` here",
+    ]
+
+
+def test_alternative_commands_each_get_a_line_if_words_explain_them():
+    assert show("go on with `sudo a b`, or go back with `sudo c d` (request x)") == [
+        "go on with:",
+        "    sudo a b",
+        "  or go back with:",
+        "    sudo c d",
+        "  (request x)",
+    ]
+
+
+def test_no_single_word_stands_on_a_line_before_a_command():
+    assert show("there is no such thing; see `sudo a b`", 24)[-2:] == [
+        "  thing; see:",
+        "    sudo a b",
+    ]
+    assert show("so run `sudo a b`; see `sudo c d`")[-1] == "  see `sudo c d`"
 
 
 def test_any_program_after_the_word_run_is_a_command():
-    assert show("run `chmod 600 key`") == ["run", "    chmod 600 key"]
+    assert show("run `chmod 600 key`") == ["run:", "    chmod 600 key"]
 
 
 def test_command_is_indented_less_if_it_then_fits():
-    assert show("see `strongroom status`", 18) == ["see", " strongroom status"]
+    assert show("see `strongroom status`", 18) == ["see:", " strongroom status"]
 
 
 def test_command_in_brackets_leaves_no_single_bracket():
-    assert show("no (see `strongroom status`)") == ["no; see", "    strongroom status"]
+    assert show("no (see `strongroom status`)") == ["no; see:", "    strongroom status"]
 
 
 @pytest.mark.parametrize(
@@ -65,4 +92,4 @@ def test_quoted_text_that_is_no_advice_stays_in_its_sentence(message):
 
 
 def test_backtick_in_a_name_does_not_hide_the_command():
-    assert show("no `a; see `strongroom status`") == ["no `a; see", "    strongroom status"]
+    assert show("no `a; see `strongroom status`") == ["no `a; see:", "    strongroom status"]

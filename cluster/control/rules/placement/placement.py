@@ -54,6 +54,7 @@ from strongroom.cluster.control.rules.services.constraints import (
 from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
+from strongroom.cluster.protocol.task_states import LEAST_LOADED
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import (
     EndedState,
@@ -797,7 +798,7 @@ class Plan:
             return task_history.in_place_of(self._node_name_of(ending.task), ending.reason)
         if service.spec.placement_prefs:
             return "the preferences lead to this node"
-        return "the least loaded node that fits"
+        return LEAST_LOADED
 
     def _node_name_of(self, task: TaskRecord) -> str:
         node = self._nodes.get(task.node_id)

@@ -154,9 +154,11 @@ def new_rotation(
     """
     schedule = secret.schedule
     if made is None and schedule is None:
+        kind = _guess_generator(secret.primary.public_key)
+        what = "a password" if kind == "password" else "another such key"
         raise InvalidRequest(
-            f"secret {secret.name!r} has no stored generator; for a password, run `strongroom "
-            f"secret rotate {secret.name} --generate password`; for other kinds of value, see "
+            f"secret {secret.name!r} has no stored generator; for {what}, run `strongroom "
+            f"secret rotate {secret.name} --generate {kind}`; for other kinds of value, see "
             "docs/how-to/rotate.md#generate-a-value"
         )
     return secrets.RotationRecord(
@@ -854,3 +856,12 @@ def _is_up(view: View, target: RolloutTarget) -> bool:
         return False
     is_ready = status is not None and status.record.state is NodeState.READY
     return is_ready or is_awaited(view, target.node_id)
+
+
+def _guess_generator(public_key: str) -> str:
+    """Return the kind of value that a version with this stored public key was generated as."""
+    if public_key.startswith("ssh-ed25519 "):
+        return "ssh-ed25519"
+    if "\nMCowBQYDK2Vw" in public_key:  # how every Ed25519 key begins in PEM (RFC 8410 §4)
+        return "ed25519"
+    return "rsa" if public_key else "password"

@@ -126,6 +126,6 @@ def describe_rotation(
         return [Line("warn", f"the rotation is in step {rotation['step']}{why}")]
     since = str(started.get("requested_at") or rotation.get("started_at"))
     revoked = rotation_report.revoked_since(status, since)
-    result = rotation_report.describe_result("primary", status, rotation, revoked)
+    result = rotation_report.describe_result("is primary", status, rotation, revoked)
     remains = rotation_report.describe_remains(status, rotation, revoked)
     return [*(Line("good", text) for text in result), *(Line("warn", text) for text in remains)]

@@ -73,7 +73,7 @@ def test_secret_where_sends_the_version_filter(run: Run, manager: Canned, contex
         manager.get_only_request().path
         == f"/v1/secrets/db/where?version=2&max_bytes={RESPONSE_LIMIT}"
     )
-    assert done.err == "strongroom: no delivery of version 2 of secret db is recorded\n"
+    assert (done.code, done.err) == (0, "")
     assert run("secret", "where", "db", "--version", "0").code == 2
 
 

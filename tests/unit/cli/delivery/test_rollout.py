@@ -301,7 +301,7 @@ def test_progress_bars_are_drawn_on_a_terminal_and_erased_at_the_end(
     drawn = terminal.getvalue()
     assert "spec 3: 0 of 1 node" in drawn
     assert "n1 (web)  [>" in drawn
-    assert terminal.screen() == ["spec 3 on 1 of 1 node in 1.0 s"]
+    assert terminal.screen() == ["settings v3 on 1 of 1 node in 1.0 s"]
 
 
 @pytest.mark.parametrize("flag", ["--quiet", "--format=json"])

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.client.rewording import reword
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager.keys.unlocking import KeySource
 from strongroom.cluster.manager.reporting import object_findings
@@ -78,7 +79,7 @@ async def test_status_fits_the_terminal_and_lists_every_compromised_secret(
 ) -> None:
     shown = show_status(await read_status(unhealthy_cluster), width=width)
     lines = shown.splitlines()
-    assert lines[0] == "6 problems, 2 weak points. 0 of 2 managers and 0 of 1 node are ready."
+    assert lines[0] == "6 problems, 2 weak points. Ready: 0 of 2 managers and 0 of 1 node."
     assert max(map(len, lines)) <= width
     assert [name for name in NAMES if name not in shown] == []
     assert shown.count("must be rotated") == shown.count("start it, then".capitalize()) == 1
@@ -135,7 +136,7 @@ async def test_status_prints_problems_in_full_if_the_manager_is_too_old_to_class
     ]
     shown = " ".join(show_status(status).split())
     for finding in status["findings"]:
-        assert finding["why"].partition("\x1b")[0] in shown
+        assert reword(finding["why"].partition("\x1b")[0]) in shown
 
 
 async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
@@ -153,15 +154,20 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
 async def test_status_warns_that_disk_theft_protection_requires_keeping_unlock_keys_off_disk(
     unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
-    shown = show_status(await read_status(unhealthy_cluster), width=300)
-    assert re.search("m2: an operator .* if no unlock key was ever written", shown)
+    status = await read_status(unhealthy_cluster)
+    for manager in status["managers"]:
+        manager["unlocking"]["by"] = "operator"
+    last = show_status(status, width=80).splitlines()[-1]
+    assert re.fullmatch("unlocking .* sealed if no key was ever on it", last)
 
 
 async def test_status_says_what_each_way_of_unlocking_protects(unhealthy_cluster, show_status):
     status = await read_status(unhealthy_cluster)
     for source in KeySource:
         status["managers"][0]["unlocking"]["by"] = source
-        assert re.search("- m1.* against theft", show_status(status, width=300)), source
+        assert re.search(
+            "(?m)^unlocking +(m1: )?by .*; .*(stolen|steals|thief)", show_status(status, width=300)
+        ), source
 
 
 async def test_status_shows_the_incarnation_only_after_a_restore(unhealthy_cluster, show_status):
@@ -177,7 +183,7 @@ async def test_status_summary_omits_ready_nodes_if_manager_has_no_majority(
 ) -> None:
     status = await read_status(unhealthy_cluster)
     status["findings"][0]["code"] = "no_majority"
-    assert show_status(status).splitlines()[0].endswith(". 0 of 2 managers are ready.")
+    assert show_status(status).splitlines()[0].endswith(". Ready: 0 of 2 managers.")
 
 
 async def test_status_summary_says_waiting_while_node_states_are_unknown(
@@ -187,7 +193,7 @@ async def test_status_summary_says_waiting_while_node_states_are_unknown(
     del status["exposed"]
     status["managers"] = [{**status["managers"][0], "state": "ready"}]
     starting = show_status({**status, "nodes": {"unknown": 3}})
-    assert starting.startswith("Waiting for 3 nodes. 1 of 1 manager and 0 of 3 nodes are ready.")
+    assert starting.startswith("Waiting for 3 nodes. Ready: 1 of 1 manager and 0 of 3 nodes.")
     assert show_status({**status, "nodes": {"ready": 3}}).startswith("No problem. ")
 
 

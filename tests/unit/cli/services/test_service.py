@@ -352,7 +352,7 @@ def test_service_update_on_a_terminal_lists_all_changes_and_the_undo_command(
     first, *detached, result, undo = done.out.splitlines()
     assert first == "attached secret: new"
     assert undo == "to undo: strongroom service rollback web"
-    assert result == "spec 2 on 1 of 1 node in 1.2 s"
+    assert result == "settings v2 on 1 of 1 node in 1.2 s"
     assert done.err == ""
     assert re.findall(r"shop-secret-\d+", " ".join(detached)) == names
     assert max(map(len, detached)) <= 80

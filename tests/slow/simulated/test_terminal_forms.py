@@ -1,0 +1,52 @@
+"""Replays the transcripts on a terminal, and looks for forms that only a program should get."""
+
+import re
+
+import pytest
+
+from tests.harness.transcripts.files import TRANSCRIPTS, read_commands
+from tests.harness.transcripts.terminal import WIDTH, show_on_terminal
+
+BLEMISHES = {
+    "an ISO timestamp": r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d",
+    "a SPIFFE id": "spiffe://",
+    "a plural after 1": r"(?<![\d.,])\b1 (hours|uses|chains|replicas|of the KEYs to import are)\b",
+    "a count of nothing": "0 of 0 nodes",
+    "a size or duration as a raw number": r"\d{4} (bytes|seconds)",
+    "an internal term": r"error: a caller of role|in step [a-z]|\bspec \d|key epoch \d|audit links",
+    "a word that a command has cut off from its sentence": r"(?m)^  \w+:?\n    strongroom ",
+    "a command that cuts its sentence": r"[^:\n]\n    strongroom ",
+    "a line that is too long, and is no command": (
+        rf"(?m)^(?=.{{{WIDTH + 1}}})(?!.*(strongroom |sha256:|/dev/shm|/tmp))\s*\S+ .*"
+    ),
+}
+IN_THE_GATE = {"ca", "hook", "node_eviction", "rollout", "secret", "service", "status", "token"}
+
+
+def list_blemishes(screen):
+    found = ((kind, re.search(pattern, screen)) for kind, pattern in BLEMISHES.items())
+    return [f"{kind}: {match[0]!r}" for kind, match in found if match]
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        pytest.param(path, id=path.stem, marks=() if path.stem in IN_THE_GATE else pytest.mark.long)
+        for path in TRANSCRIPTS
+    ],
+)
+def test_terminal_shows_no_machine_forms(path):
+    blemishes = {
+        shown.command: found
+        for shown in show_on_terminal(path)
+        if (found := list_blemishes(shown.screen))
+    }
+    assert blemishes == {}
+
+
+def test_piped_output_has_the_machine_forms_that_the_search_finds():
+    piped = "\n".join(
+        line for path in TRANSCRIPTS for _, out in read_commands(path) for line in out
+    )
+    cut = "error: it failed; run\n    strongroom status\n  and\n    strongroom node ls\n"
+    assert len(list_blemishes(f"{piped}\n{cut}")) == len(BLEMISHES)
