@@ -128,7 +128,11 @@ ELSEWHERE: Final = {
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
     ("upgrade#a-lab-of-030-or-earlier", ""): "tests/systems/containers/test_upgrade.py",
 }
-"""Maps (page or section, command prefix) to a test, for commands that need a special setup."""
+"""Maps (page or section, command prefix) to a test, for commands that need a special setup.
+
+Nothing checks that the test reads the command from the page. Some have their own copy, so look at
+the test when you change such a command.
+"""
 
 
 def read_page_commands(place: str) -> list[str]:
