@@ -38,8 +38,9 @@ off unless you give it, or its description says otherwise. Scripts should check 
 [exit code](#exit-codes).
 
 On a terminal, tables are shortened to fit, times are relative, unset fields are left
-out, and states are coloured unless `NO_COLOR` is set. That layout may change. A pipe and
-`--format table` get the stable one.
+out, and states are coloured unless `NO_COLOR` is set. Minor columns, such as
+UPDATED, are omitted if there is no room. That layout may change. A pipe and
+`--format table` get the stable and complete one.
 
 ## Common flags
 

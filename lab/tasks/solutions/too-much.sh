@@ -10,4 +10,4 @@ strongroom service update red --secret-rm blue-password
 # Red may have kept a copy, so replace the password. The cluster generates the
 # new one, and nobody sees it.
 strongroom secret rotate blue-password --generate password
-#> version 2 is in place on 1 of 1 node
+#> version 2 on 1 of 1 node in ...

@@ -50,3 +50,29 @@ def test_piped_output_has_the_machine_forms_that_the_search_finds():
     )
     cut = "error: it failed; run\n    strongroom status\n  and\n    strongroom node ls\n"
     assert len(list_blemishes(f"{piped}\n{cut}")) == len(BLEMISHES)
+
+
+def test_terminal_gets_help_for_mistakes_and_names_in_advice(tmp_path):
+    path = tmp_path / "week.txt"
+    commands = (
+        "cluster nodes=2",
+        "strongroom secret",
+        "strongroom secret inspect nothing",
+        "strongroom secret create db --keep many",
+        "strongroom secret create db --generate hex",
+        "strongroom service create web --secret db --global",
+        "strongroom service ps web",
+        "stop n2",
+        "strongroom secret rotate db --generate hex --canary 1 --monitor 0s --timeout 5m",
+        "strongroom secret ls",
+        "strongroom node evict n1 --rotate",
+    )
+    path.write_text("".join(f"$ {command}\n" for command in commands))
+    bare, missing, mistyped, _, _, tasks, _, listed, eviction = show_on_terminal(path)
+    assert bare.code == 2
+    assert re.search(r"(?m)^ +rotate +\w+", bare.screen)
+    assert "request" not in missing.screen
+    assert "--help" not in mistyped.screen
+    assert "least loaded" not in tasks.screen
+    assert listed.screen.split()[-1] == "paused"
+    assert "`strongroom secret rotate db`" in eviction.screen

@@ -221,7 +221,7 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
         ("secret inspect", r"^It must be rotated: node n1 was evicted"),
         ("service inspect", r"\Ashop: 1 of 1 task placed"),
         ("node inspect", rf"\A{NODE}: ready, availability active, 2 tasks"),
-        ("rollout inspect", r"\Aweb: the rollout of spec 2 is paused(?![\s\S]*done: )"),
+        ("rollout inspect", r"\Aweb: the rollout of settings v2 is paused(?![\s\S]*done: )"),
         ("rollout ls", r" rollback +db +version 1 "),
         ("team inspect", r"^grants: +team=shop:control, tier=web:use$"),
         ("audit query", r" manager/m1 "),
