@@ -63,7 +63,7 @@ def test_terminal_gets_help_for_mistakes_and_names_in_advice(tmp_path):
         "strongroom service create web --secret db --global",
         "strongroom service ps web",
         "stop n2",
-        "strongroom secret rotate db --generate hex --canary 1 --monitor 0s --timeout 5m",
+        "printf two | strongroom secret rotate db --canary 1 --monitor 0s --timeout 5m",
         "strongroom secret ls",
         "strongroom node evict n1 --rotate",
     )
