@@ -46,12 +46,15 @@ warn_about_lost_settings() { # before compose replaces the containers, which are
             warn "the cluster's agent ran on the host, and now one starts in a container; to prevent that, add the line STRONGROOM_AGENTS=0 to $settings/.env, and run \`$self start --key $(quoted "$key")\`"
     done
     # The newest container: one that an override does not affect is not replaced, and keeps its label.
-    override=$(list_cluster_files | head -n 1 | tr , '\n' | grep 'strongroom\.override\.yml$') || return 0
+    files=$(list_cluster_files | head -n 1)
+    override=$(printf '%s\n' "$files" | tr , '\n' | grep 'strongroom\.override\.yml$') || return 0
+    case $override in /*) ;; *) override=${files%%,*}/$override ;; esac # docker-compose 1.29 records it as given
     [ -e "$settings/strongroom.override.yml" ] ||
         warn "the cluster ran with $override, and now runs without it; to keep those settings, copy that file from your earlier checkout to $settings, and run \`$self start --key $(quoted "$key")\`"
 }
 
-list_cluster_files() { # prints the compose files of each of the cluster's containers, the newest container first
+list_cluster_files() { # prints the directory and compose files of each of the cluster's containers, the newest first
     docker ps --all --filter "label=com.docker.compose.project=$project" --filter label=com.docker.compose.oneoff=False \
-        --format '{{.Label "com.docker.compose.project.config_files"}}' | grep -E '(^|[/,])strongroom\.yml(,|$)'
+        --format '{{.Label "com.docker.compose.project.working_dir"}},{{.Label "com.docker.compose.project.config_files"}}' |
+        grep -E '(^|[/,])strongroom\.yml(,|$)'
 }
