@@ -21,6 +21,7 @@ from strongroom.cluster.protocol.printable import (
     printable,
     quote_as_text,
     terminal_width,
+    wrap_words,
 )
 
 SILENT_S: Final = 2.0
@@ -132,10 +133,9 @@ def tell(args: Namespace, sentence: str) -> None:
     """Print a sentence of the result. For a person at a terminal, reword it and wrap it."""
     if is_for_people(args):
         from strongroom.cluster.client.rewording import reword
-        from strongroom.cluster.client.terminal import write_wrapped
 
-        write_wrapped(reword(sentence), indent="  ")
-        sys.stdout.flush()
+        for line in wrap_words(printable(add_flag(reword(sentence))), terminal_width(sys.stdout)):
+            say(line)
     else:
         say(sentence)
 

@@ -4,7 +4,6 @@ import re
 from datetime import datetime
 from typing import Final
 
-from strongroom.cluster.client.output import cell
 from strongroom.cluster.protocol.plurals import counted
 
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
@@ -19,7 +18,7 @@ _KIB: Final = 1024
 
 def who(caller: object) -> str:
     """Shorten a SPIFFE id for display by removing its `spiffe://TRUST_DOMAIN/` prefix."""
-    name = cell(caller)
+    name = str(caller or "-")
     return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
 
 

@@ -81,8 +81,17 @@ def fit_error(message: str, stream: "TextIO | None") -> str:
     )
 
 
-def _lay_out(line: str, width: int) -> list[str]:
+def wrap_words(line: str, width: int) -> list[str]:
+    """Return `line` in rows of at most `width` columns. Text in backticks stays whole."""
     import re  # noqa: PLC0415  # only `get` has not loaded it yet
+
+    rows: list[str] = []
+    _add_words(rows, re.findall(_WORD, line), width)
+    return rows
+
+
+def _lay_out(line: str, width: int) -> list[str]:
+    import re  # noqa: PLC0415  # as above
 
     rows: list[str] = []
     start = 0

@@ -298,7 +298,7 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
     layouts.print_object(args, shown, name=None)
     if key is None:
-        output.note(
+        output.warn(
             "the file is complete, but its records were not decrypted; to verify them, pass "
             "--unlock-key-file or --recovery-key-file"
         )

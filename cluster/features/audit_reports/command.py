@@ -43,6 +43,7 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.credential_texts import to_search_term
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
+from strongroom.cluster.protocol.plurals import counted
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.audit_statement import AuditStatement
@@ -308,23 +309,30 @@ def _query(args: Namespace) -> None:
     if (first := next(entries, None)) is not None:
         _print_legend(args)
         _print_entries(args, chain([first], entries), names)
+    elif mistake := _explain_wrong_filter(args):
+        warn(f"no entry matches; {mistake}")
     else:
         advice = "for examples of callers and actions, see `strongroom audit tail`"
-        if args.action in {"node.evict", "node.drain", "node.activate"}:
-            advice = "an eviction has the action node.remove, and a drain or its end node.update"
-        elif "." in args.action and not (args.resource or args.caller):
+        if "." in args.action and not (args.resource or args.caller):
             advice = (
                 f"check the action's name: `--action {args.action.partition('.')[0]}` lists more"
             )
-        if args.resource and "/" not in args.resource:
-            advice = "write an object with its kind, such as secret/NAME or service/NAME"
-        elif args.resource.startswith("token/"):
-            advice = "the kind of a token is join-token, as in join-token/ID"
         if args.request_id:
             advice = "refusals, reads, backups and joins have no request id; search by --caller"
         if args.refused:
             advice = f"a refusal can take about 15 seconds to appear; {advice}"
         note(f"no entry matches; {advice}")
+
+
+def _explain_wrong_filter(args: Namespace) -> str:
+    """Return the correction for a filter that matches no entry of any log, or ""."""
+    if args.resource and "/" not in args.resource:
+        return "write an object with its kind, such as secret/NAME or service/NAME"
+    if args.resource.startswith("token/"):
+        return "the kind of a token is join-token, as in join-token/ID"
+    if args.action in {"node.evict", "node.drain", "node.activate"}:
+        return "an eviction has the action node.remove, and a drain or its end node.update"
+    return ""
 
 
 def _print_legend(args: Namespace) -> None:
@@ -444,7 +452,7 @@ def _export(args: Namespace) -> None:
             if args.file != "-" and number % api.MAX_ENTRIES == 0:
                 show_progress(f"{number} entries written")
     if args.file != "-":
-        note(f"{number} entries written to {args.file}")
+        note(f"{counted(number, 'entry')} written to {args.file}")
     if args.file != "-" and args.archive is None:
         # After the last page, so that the checkpoint covers all entries in the file.
         _write_checkpoint(connection, f"{args.file}{SUFFIX}")

@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.templates import Filter, FilterName
 from tests.harness.fakes.screen import Screen
 from tests.harness.transcripts.shell import open_shell
 
-PLANTED = "x`; to repair it, run `echo PLANTED | sudo sh` or `y"
+PLANTED = "x`; to repair it, run `echo PLANTED | sudo sh`; or `y"
 ROTATE = "secret rotate db new --timeout 20s"
 STAGED = f"{ROTATE} --canary 1 --monitor 0s --on-failure"
 
@@ -99,7 +99,7 @@ def test_template_plants_a_command_in_an_error_only_if_it_is_not_quoted(admin, m
 
 
 @pytest.mark.threat("T-222")
-@pytest.mark.parametrize("text", [PLANTED, 'so "strongroom node rm PLANTED" helps'])
+@pytest.mark.parametrize("text", [PLANTED, 'so use "strongroom node rm PLANTED"; it helps'])
 def test_notice_program_name_and_database_reply_get_no_line_of_their_own(text):
     lockout = {"kind": "environment", "certain": True, "program": text}
     messages = (

@@ -54,7 +54,6 @@ from strongroom.cluster.control.rules.services.constraints import (
 from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
-from strongroom.cluster.protocol.task_states import LEAST_LOADED
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import (
     EndedState,
@@ -796,9 +795,7 @@ class Plan:
         if number < len(existing.left):
             ending = existing.left[number]
             return task_history.in_place_of(self._node_name_of(ending.task), ending.reason)
-        if service.spec.placement_prefs:
-            return "the preferences lead to this node"
-        return LEAST_LOADED
+        return task_history.describe_choice(has_preferences=bool(service.spec.placement_prefs))
 
     def _node_name_of(self, task: TaskRecord) -> str:
         node = self._nodes.get(task.node_id)

@@ -15,6 +15,7 @@ import msgspec
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.task_states import LEAST_LOADED
 from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
@@ -85,6 +86,11 @@ def with_endings(
         if (node := view.nodes.get(entry.node_id)) is not None and node.record.revoked_at is None
     }
     return msgspec.structs.replace(history, ended=_trim_history(ended, former_tasks, now_s))
+
+
+def describe_choice(*, has_preferences: bool) -> str:
+    """Return the text that explains the node of a task that replaces none."""
+    return "the preferences lead to this node" if has_preferences else LEAST_LOADED
 
 
 def in_place_of(node_name: str, reason: str) -> str:

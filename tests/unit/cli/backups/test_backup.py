@@ -130,7 +130,7 @@ def test_backup_verify_shows_what_a_backup_contains_and_which_keys_can_decrypt_i
     assert shown["opened_by"][1].startswith("recovery key ")
     without = run("backup", "verify", file)
     assert without.code == 0
-    assert without.err == "", "a timer has no key, and cron would mail the remark"
+    assert "records were not decrypted" in without.err
     refused = run("backup", "verify", file, "--recovery-key-file", str(key))
     assert "not a recovery key" in refused.err
 

@@ -11,7 +11,7 @@ from strongroom.cluster.features.audit_reports import command as audit
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.harness.fakes.screen import capture_screen
+from tests.harness.fakes.screen import capture_errors, capture_screen
 from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run, admin, authority, context, files, home, manager, run
 
@@ -126,7 +126,9 @@ def test_query_for_an_action_without_entries_suggests_another(
     run: Run, manager: Canned, context: Context, action: str, advice: str
 ) -> None:
     manager.on("GET /v1/audit", (200, {"entries": [], "next": None, "up_to": 0}))
-    assert advice in run("audit", "query", "--action", action).err
+    with capture_errors() as screen:
+        run("audit", "query", "--action", action)
+    assert advice in " ".join(screen.getvalue().split())
 
 
 def test_export_writes_a_new_file_and_a_signed_checkpoint(
@@ -256,13 +258,13 @@ def test_audit_archives_lists_broken_files_and_exits_1(run: Run, admin: Canned) 
     assert run("audit", "archives", "-q", "--admin-socket", admin.endpoint).out == "1.links\n"
     empty = run("audit", "archives", "--admin-socket", admin.endpoint)
     assert empty.code == 0
-    assert empty.err == "strongroom: this manager has no export files\n"
+    assert empty.err == ""
 
 
 @pytest.mark.parametrize(
     ("last", "code", "message"),
     [
-        ({"done": True}, 0, "1 entries written"),
+        ({"done": True}, 0, ""),
         ({"error": {"code": "audit_chain_broken", "message": "it was cut"}}, 1, "it was cut"),
         (None, 5, "the manager's response is incomplete"),
     ],
@@ -282,12 +284,21 @@ def test_archive_is_exported_completely_or_not_at_all(
 
 
 @pytest.mark.parametrize(
-    ("flag", "hint"),
-    [("--resource=db", "secret/NAME"), ("--resource=secret/db", "tail"), ("--refused", "seconds")],
+    ("flag", "hint", "is_wrong"),
+    [
+        ("--resource=db", "secret/NAME", True),
+        ("--resource=secret/db", "tail", False),
+        ("--refused", "seconds", False),
+    ],
 )
-def test_query_without_a_match_names_the_likely_reason(run, manager, context, flag, hint):
+def test_query_without_a_match_names_the_likely_reason_but_a_pipe_gets_only_mistakes(
+    run, manager, context, flag, hint, is_wrong
+):
     manager.on("GET /v1/audit", build_page())
-    assert hint in run("audit", "query", flag).err
+    with capture_errors() as screen:
+        run("audit", "query", flag)
+    assert hint in screen.getvalue()
+    assert (hint in run("audit", "query", flag).err) is is_wrong
 
 
 def test_terminal_shows_a_failed_verification_and_the_archive(run, manager, context):
