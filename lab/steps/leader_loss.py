@@ -6,6 +6,7 @@ The first leader is killed while secrets are being rotated.
 import re
 import time
 
+from strongroom.cluster.client.output import ExitCode
 from strongroom.lab.machine.layout import MANAGERS, NODES
 from strongroom.lab.machine.processes import pause
 from strongroom.lab.runtime.stage import BLUE, RED, SERVICES, Lab, Step
@@ -71,6 +72,12 @@ def _lose_majority(lab: Lab) -> None:
     with lab.shell.run_in_background(*words) as rotation:
         _observe_then_restore_majority(lab, rotation)
         done = rotation.finish()
+    if done.code == ExitCode.UNAVAILABLE:
+        lab.narrator.say(
+            """The majority came back too late for this command, which retries for about 20 s. It
+            did not report a success, so the lab runs it again."""
+        )
+        done = lab.shell.run(*words)
     lab.narrator.observe("the waiting rotation has finished", seen=done.code == 0)
     if not lab.capabilities.why_no_delivery:
         in_place = lab.digest_in_place(RED) == lab.digest_of(new)
