@@ -125,7 +125,7 @@ def test_compose_project_keeps_its_rotated_password_after_strongroom_is_uninstal
         ("compose.yaml", "API_TOKEN: ", "shop-api-token"),
     ):
         shop.type(f'sed -i "s|{setting}.*|{setting}$(cat /dev/shm/exported/{secret})|" {file}')
-    guard = r'"_passwords-are-in-strongroom[^"]*", '
+    guard = r', "_passwords-are-in-strongroom[^"]*"'
     shop.write("compose.yaml", re.sub(guard, "", (DIRECTORY / "compose.yaml").read_text()))
     shop.type(*after_editing)
     (drop_role,) = re.findall(r"`(docker compose exec .*DROP.*)`", (PAGES / "adopt.md").read_text())
