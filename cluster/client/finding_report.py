@@ -36,23 +36,39 @@ def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
     )
 
 
-def _merge_by_change(findings: Iterable[Finding]) -> list[Finding]:
+def _merge_by_change(findings: Sequence[Finding]) -> list[Finding]:
     """Merge the findings that one failed change has caused, so that it counts as one problem.
 
     A wrong value crashes each service that uses it, and also pauses its rollout. All those findings
-    offer the same rollback.
+    offer the same rollback. A failing service without one belongs to its own paused update.
     """
+    keys = [_find_rollback(finding) or place for place, finding in enumerate(findings)]
+    paused = {
+        _find_service(finding): key
+        for finding, key in zip(findings, keys, strict=True)
+        if finding.get("code") == Code.ROLLOUT_PAUSED and _find_service(finding)
+    }
     groups: dict[str | int, list[Finding]] = {}
-    for place, finding in enumerate(findings):
-        commands = (fix["command"] for fix in finding.get("fixes") or ())
-        rollback = next((line for line in commands if line.split()[2:3] == ["rollback"]), None)
-        groups.setdefault(rollback or place, []).append(finding)
+    for finding, key in zip(findings, keys, strict=True):
+        is_unexplained = finding.get("code") == Code.SERVICE_FAILING and isinstance(key, int)
+        cause = paused.get(_find_service(finding), key) if is_unexplained else key
+        groups.setdefault(cause, []).append(finding)
     return [_merge(group) if group[1:] else group[0] for group in groups.values()]
+
+
+def _find_rollback(finding: Finding) -> str:
+    commands = (fix["command"] for fix in finding.get("fixes") or ())
+    return next((line for line in commands if line.split()[2:3] == ["rollback"]), "")
+
+
+def _find_service(finding: Finding) -> str:
+    objects = finding.get("objects") or ()
+    return next((named["name"] for named in objects if named["kind"] == "service"), "")
 
 
 def _merge(group: Sequence[Finding]) -> Finding:
     fixes: dict[str, Fix] = {}
-    for fix in (fix for finding in group for fix in finding["fixes"]):
+    for fix in (fix for finding in group for fix in finding.get("fixes") or ()):
         fixes.setdefault(fix["command"], fix)
     objects = [named for finding in group for named in finding.get("objects") or ()]
     return {

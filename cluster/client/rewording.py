@@ -36,7 +36,7 @@ _RULES: Final[dict[str, str | Callable[[re.Match[str]], str]]] = {
     readable.PERSON.pattern: lambda found: readable.who(found[0]),
     r"a caller of role (\w+) may not do ([\w.-]*\w)": r"the role \1 does not allow this (\2)",
     r"([a-z.-]+) is not permitted on this object": r"you may not do this (\1) with this object",
-    rf"\bis {_STEP} (after \S+ s)": lambda found: f"is, {found[2]}, still {_STEPS[found[1]]}",
+    rf"\bis {_STEP} (after \S+ s)": lambda found: f"is still {_STEPS[found[1]]} ({found[2]})",
     rf"\bis {_STEP}": lambda found: f"is {_STEPS[found[1]]}",
     rf"\b{_STEP}": lambda found: f"that is {_STEPS[found[1]]}",
     # Counts.
@@ -53,6 +53,8 @@ _RULES: Final[dict[str, str | Callable[[re.Match[str]], str]]] = {
     r"(named '[^A-Z']+') \(case is ignored\)": r"\1",
     r"(is paused on [^:]+): paused by ": r"\1, by ",
     r"rolled back[;:] taken back by ": "rolled back by ",
+    r"\btaken back by ": "rolled back by ",
+    r"(?<= lacks )tasks\b": "nodes",
     r"\bleft behind: ": "missing: ",
     r"\bspec (\d+)\b": r"settings v\1",
     "no service uses it yet": "no running task uses it yet",

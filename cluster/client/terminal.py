@@ -42,7 +42,7 @@ class Span(NamedTuple):
 
 _STATES: Final = {
     Tone.GOOD: "active completed done healthy ok primary ready running valid verified",
-    Tone.WARN: "drain joining paused pause pending released retiring rolled_back rolling_back "
+    Tone.WARN: "drain joining paused pause pending released retiring rolled rolling "
     "staged starting unknown waiting",
     Tone.BAD: "damaged down evicted expired exposed failed failing locked must refused revoked "
     "unhealthy unreachable",
@@ -54,7 +54,7 @@ def tone_of(state: str) -> Tone:
     """Return the colour for a state such as "ready" or "failed", mostly by its first word."""
     if state.endswith((" failed", " down", " notified")):  # such as "restart failed"
         return Tone.BAD
-    return _TONES.get(re.split("[ ,:]", state, maxsplit=1)[0], Tone.PLAIN)
+    return _TONES.get(re.split("[ ,:_]", state, maxsplit=1)[0], Tone.PLAIN)
 
 
 def screen_width() -> int:

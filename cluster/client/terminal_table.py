@@ -131,6 +131,8 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
             text = add_flag(as_text(value) if heading in _FROM_NODES else value)
             if heading in _SENTENCES:
                 return reword(text)
+            if heading == "STATE":
+                return text.replace("_", " ")
             return PERSON.sub(lambda found: readable.who(found[0]), text)
         case int() | float() if heading.endswith(" S"):
             return format_duration(value)

@@ -39,3 +39,12 @@ def test_findings_with_another_rollback_or_another_shared_fix_stay_apart():
         build_finding("node_down", "n2 is down", "journalctl -u strongroom-agent", name="b"),
     ]
     assert select(*findings) == findings
+
+
+def test_failing_service_without_a_rollback_joins_only_its_own_paused_update():
+    paused = build_finding(
+        "rollout_paused", "it is paused", "strongroom rollout resume r", name="a"
+    )
+    own, other = (build_finding("service_failing", f"service {n} fails", name=n) for n in "ab")
+    problems = [finding["problem"] for finding in select(own, other, paused)]
+    assert problems == ["Service a fails. It is paused", "service b fails"]

@@ -16,7 +16,7 @@ from strongroom.cluster.client.rewording import reword
         ("1 of 3 replicas wait for a node", "1 of 3 replicas waits for a node"),
         ("give no access (operator: 1, team: 2)", "give no access (1 operator, 2 teams)"),
         ("a secret named 'db' (case is ignored); go", "a secret named 'db'; go"),
-        ("it is in step push after 1 s", "it is, after 1 s, still storing the value"),
+        ("it is in step push after 1 s", "it is still storing the value (after 1 s)"),
         ("queued behind one in step push", "queued behind one that is storing the value"),
     ],
 )

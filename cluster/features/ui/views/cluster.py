@@ -80,7 +80,7 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
     see = finding.get("see")
     if any(item["name"] or see == f"strongroom {item['kind']} ls" for item in objects):
         see = None  # the linked page shows the same
-    problem = finding_report.describe_problem(finding).replace(" lacks tasks", " lacks nodes")
+    problem = finding_report.describe_problem(finding)
     why = "; ".join(filter(None, (problem, finding.get("step"), see and f"see `{see}`")))
     parts = [(why, "")]
     unnamed = [item for item in objects if not _link_name(parts, item)]
