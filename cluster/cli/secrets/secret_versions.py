@@ -261,6 +261,8 @@ def _update(args: Namespace) -> int:
         secret_rotation.warn_of_owed(
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
+        if args.rotate_every and (schedule := scheduled.get("schedule")) and schedule["next_at"]:
+            output.note(f"the next rotation is at {schedule['next_at']}")
     if destroyed := response.get("destroys"):
         output.warn(
             f"--keep {args.keep} destroys {_describe_versions(destroyed)} of secret {args.name}; "

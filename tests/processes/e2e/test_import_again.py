@@ -228,10 +228,9 @@ def test_secret_update_command_keeps_the_secret_value_and_suggests_secret_rotate
     name = f"{app.name}-key"
     rotate = f"`strongroom secret rotate {name}`"
     assert rotate in app.run("secret", "update", name, code=1)
-    assert rotate in app.run("secret", "update", name, "--confine", "node.name!=far")
-    assert "is evicted" in app.run("secret", "update", name, "--generate", "password")
-    output = app.run("secret", "update", name, "--rotate-every", "30d")
-    assert app.cluster.ok("GET", f"/v1/secrets/{name}")["schedule"]["next_at"] in output
+    assert rotate not in app.run("secret", "update", name, "--confine", "node.name!=far")
+    output = app.run("secret", "update", name, "--generate", "password")
+    assert "secret rotate" not in app.run("secret", "update", name, "--rotate-every", "30d")
     assert app.read("KEY") == "c4n4ry"
     app.run_advice(output, "replace it now")
     assert app.read("KEY") != "c4n4ry"

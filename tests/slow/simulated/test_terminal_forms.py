@@ -66,9 +66,10 @@ def test_terminal_gets_help_for_mistakes_and_names_in_advice(tmp_path):
         "printf two | strongroom secret rotate db --canary 1 --monitor 0s --timeout 5m",
         "strongroom secret ls",
         "strongroom node evict n1 --rotate",
+        "strongroom secret update db --rotate-every 30d --generate hex",
     )
     path.write_text("".join(f"$ {command}\n" for command in commands))
-    bare, missing, mistyped, _, _, tasks, _, listed, eviction = show_on_terminal(path)
+    bare, missing, mistyped, _, _, tasks, _, listed, eviction, scheduled = show_on_terminal(path)
     assert bare.code == 2
     assert re.search(r"(?m)^ +rotate +\w+", bare.screen)
     assert "request" not in missing.screen
@@ -76,3 +77,4 @@ def test_terminal_gets_help_for_mistakes_and_names_in_advice(tmp_path):
     assert "least loaded" not in tasks.screen
     assert listed.screen.split()[-1] == "paused"
     assert "`strongroom secret rotate db`" in eviction.screen
+    assert re.search(r"the next rotation is at \d{4}-\d\d-\d\d \d\d:\d\d", scheduled.screen)
