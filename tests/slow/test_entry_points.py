@@ -220,7 +220,7 @@ def test_stderr_on_a_full_disk_does_not_change_the_exit_code(manager, words, cod
 @pytest.mark.parametrize("words", ["backup key create", "key unlock add second"])
 def test_interrupted_key_creation_warns_that_the_saved_key_may_be_invalid(interrupt, words):
     _, _, err = interrupt(f"exec strongroom {words} --output out/key", signal.SIGTERM)
-    assert "if it does not list" in err
+    assert "destroy the new key if the cluster does not list" in err
     assert Path("out/key").read_text().startswith("SR")
 
 

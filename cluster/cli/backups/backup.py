@@ -451,7 +451,8 @@ def _create_key(args: Namespace) -> None:
         response = connection.send(api.create_recovery_key(body=key.for_cluster()))
     except BaseException:  # also after a signal
         output.warn(
-            "run `strongroom backup key ls`; if it does not list the new key, destroy the key"
+            "destroy the new key if the cluster does not list it; check with "
+            "`strongroom backup key ls`"
         )
         raise
     in_file = args.output not in {None, "-"}

@@ -340,7 +340,10 @@ def _create(
     try:
         response = connection.send(request_for(key.for_cluster()))
     except BaseException:  # also after a signal
-        output.warn(f"destroy the new key unless `strongroom key unlock ls` lists {key.half.id}")
+        output.warn(
+            f"destroy the new key if the cluster does not list {key.half.id}; check with "
+            "`strongroom key unlock ls`"
+        )
         raise
     if args.output not in {None, "-"} and args.format != "json" and not args.quiet:
         output.warn(

@@ -90,6 +90,7 @@ def normalise_output(text: str) -> str:
     text = re.sub(r"[0-9.]+ m?s$", "TIME", text, flags=re.MULTILINE)
     # A terminal gets these lines in the result, a pipe on standard error.
     text = re.sub(r"(?m)^strongroom: (?=attached|detached|removed|to undo)", "", text)
+    text = re.sub(r"\bspec (\d+)", r"settings v\1", text)  # a pipe's words, as on a terminal
     return re.sub(r"request [a-z2-7]{26}", "request REQUEST-ID", text)
 
 

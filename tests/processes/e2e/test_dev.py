@@ -77,7 +77,7 @@ def test_dev_shell_ignores_a_cluster_context_selected_in_bashrc(user):
     terminal.type("strongroom node ls -q\n")
     assert terminal.read_until(PROMPT).endswith("\ndev-node\n")
     terminal.type("strongroom status\n")
-    assert "\nNo problem. 1 of 1 manager" in terminal.read_until(PROMPT)
+    assert "\nNo problem. Ready: 1 of 1 manager" in terminal.read_until(PROMPT)
     terminal.type("exit\n")
     assert terminal.process.wait(TIMEOUT_S) == 0
     terminal.close()

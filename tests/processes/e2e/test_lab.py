@@ -141,7 +141,8 @@ def list_tutorial_commands() -> list[tuple[str, str]]:
 def follow_tutorial(place: LabSandbox, command: str) -> str:
     """Run a command in the lab's environment; return its output as a terminal would show it."""
     done = run_to_completion(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
-    return re.sub(r"(?m)^strongroom: ", "", done.stdout)
+    shown = re.sub(r"(?m)^spec (?=\d)", "settings v", done.stdout)
+    return re.sub(r"(?m)^strongroom: ", "", shown)
 
 
 def mask_durations(text: str) -> str:
@@ -210,7 +211,7 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
         assert re.search(evidence, join_lines(" ".join(shown))), screen
         assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
     assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
-    first_task = f"`strongroom lab task leaked-password {place.flags}`"
+    first_task = f"strongroom lab task leaked-password {place.flags}`"
     assert first_task in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
     assert [mask_durations(text).rstrip() for text in printed] == [

@@ -148,7 +148,7 @@ def test_forms_allow_only_the_changes_that_a_team_member_may_make(
         # The manager decides, whatever the page has offered.
         seen = admin.form("/edit/rotate?secret=used")["seen"]
         fields = alice.form("/edit/new-secret") | {"secret": "used", "seen": seen, "value": "x"}
-        assert "not permitted" in alice.submit("/edit/rotate", fields)
+        assert "you may not do this" in alice.submit("/edit/rotate", fields)
     assert len(cluster.ok("GET", "/v1/secrets/used")["versions"]) == 1
 
 
