@@ -261,8 +261,7 @@ def _update(args: Namespace) -> int:
         secret_rotation.warn_of_owed(
             args, scheduled.get("revocations_owed"), scheduled.get("former_hooks")
         )
-        if args.rotate_every and (schedule := scheduled.get("schedule")) and schedule["next_at"]:
-            output.note(f"the next rotation is at {schedule['next_at']}")
+        _note_next_rotation(scheduled.get("schedule"))
     if destroyed := response.get("destroys"):
         output.warn(
             f"--keep {args.keep} destroys {_describe_versions(destroyed)} of secret {args.name}; "
@@ -272,6 +271,11 @@ def _update(args: Namespace) -> int:
     if scheduled is None or scheduled.get("read_once") != read_once.KEY:
         _warn_of_unchanged_value(args)
     return output.ExitCode.DONE
+
+
+def _note_next_rotation(schedule: rotations.Schedule | None) -> None:
+    if schedule is not None and schedule["next_at"]:
+        output.note(f"the next rotation is at {schedule['next_at']}")
 
 
 def _warn_of_unchanged_value(args: Namespace) -> None:
