@@ -112,14 +112,18 @@ def test_rotation_restarts_the_application_after_docker_restarted_with_live_rest
 
 def test_start_after_live_restore_works_or_gives_a_cure_that_lasts(shop):
     """Docker before 24.0.6 unmounts the tmpfs volumes of the containers that it restores."""
+    started = shop.type(STARTED_AT)
     with shop.expect_no_disruption():
         printed = shop.run_in_cluster_dir(f"{START} || true")
-        if "ready; try" not in printed:
-            stop, start = re.search("Run `(.*)`, restart Docker, and run `(.*)`", printed).groups()
-            shop.run_in_cluster_dir(stop)
-            DockerHost().restart_docker()
+    if "ready; try" not in printed:
+        stop, start = re.search("Run `(.*)`, restart Docker, and run `(.*)`", printed).groups()
+        shop.run_in_cluster_dir(stop)
+        DockerHost().restart_docker()  # Docker resolves no names meanwhile, so logins may fail
+        with shop.expect_no_disruption():
             shop.run_in_cluster_dir(start)
+    with shop.expect_no_disruption():
         assert "ready; try" in shop.run_in_cluster_dir(START)
+    assert shop.type(STARTED_AT) == started
 
 
 def test_old_password_is_not_revoked_while_the_container_cannot_be_restarted(shop):
