@@ -45,8 +45,8 @@ list_images() { # unless the lab, which never pulls them, or another container n
 list_user_files() { # those of the context are the ones that `strongroom context rm` deletes
     for file in "$choice_file" "$cache_home/small-cluster" "$configuration_home/small-cluster-key-path" \
         "$configuration_home/contexts/$context.json" "$configuration_home/seen/$context.json" \
-        "$configuration_home/pending/$context.pem" "$configuration_home/pending/$context.previous" \
-        "$configuration_home/pending/$context.lock"; do
+        "$configuration_home/seen/$context.imported" "$configuration_home/pending/$context.pem" \
+        "$configuration_home/pending/$context.previous" "$configuration_home/pending/$context.lock"; do
         [ ! -e "$file" ] || printf '%s\n' "$file"
     done
     ! grep -qsx $context "$configuration_home/current" || printf '%s\n' "$configuration_home/current"
