@@ -64,7 +64,8 @@ def test_agent_would_empty_the_other_installations_containers_without_the_note(h
     host.stop_manager()
     repair = re.findall(r"(?m)^  ((?:strongroom|docker) .*)$", run_in_cluster_dir(START))
     assert repair[-1] == "docker restart app"
-    run_in_cluster_dir(*repair)
+    # No compose project made `app`. Here, compose would find the lab's file, and start the lab.
+    run_in_cluster_dir(*(command for command in repair if not command.endswith(" up -d")))
     assert guest.read_secret() == VALUE
     assert "lost their files" not in run_in_cluster_dir(START)
 
