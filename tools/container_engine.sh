@@ -255,8 +255,9 @@ PROGRAM
 }
 
 start_engine() {
+    # Under nohup, containers would inherit the ignored SIGHUP, which their shells then cannot trap.
     # shellcheck disable=SC2016
-    setpriv --pdeathsig KILL "${alone[@]}" --net --ipc --uts bash -euc '
+    env --default-signal=HUP setpriv --pdeathsig KILL "${alone[@]}" --net --ipc --uts bash -euc '
         root=$1 group=$2
         shift 2
         mount --bind "$root" "$root"
