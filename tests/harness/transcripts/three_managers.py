@@ -177,9 +177,6 @@ EXEMPTIONS = {
             "each manager is asked once, and one that does not respond is reported as not tested"
         )
     },
-    ("manager_removal", LosingShell): {
-        "`strongroom manager rm m3 --timeout 0s` exits with 0": "it finishes before the retry"
-    },
 }
 """For a transcript and a trouble, a pattern of differences that are right, and the reason."""
 
