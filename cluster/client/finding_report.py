@@ -4,7 +4,7 @@ Managers before 0.5.0 describe a problem only in the single text field `why`, wh
 unchanged.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEV_MANAGER
@@ -34,6 +34,15 @@ def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
         "This cluster is temporary, so advice for production is left out; see "
         "`strongroom status --format table`."
     )
+
+
+def count_nodes(status: ClusterSummary) -> Mapping[str, int] | None:
+    """Return the number of nodes in each state, or None if the manager does not know it.
+
+    Without a majority, a manager has only the last recorded states, which may be outdated.
+    """
+    is_cut_off = any(finding.get("code") == Code.NO_MAJORITY for finding in status["findings"])
+    return None if is_cut_off else status.get("nodes")
 
 
 def _merge_by_change(findings: Sequence[Finding]) -> list[Finding]:

@@ -133,8 +133,7 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
     managers = status["managers"]
     ready = sum(manager.get("state") == "ready" for manager in managers)
     members = f"Ready: {ready} of {counted(len(managers), 'manager')}"
-    is_cut_off = any(finding.get("code") == Code.NO_MAJORITY for finding in status["findings"])
-    nodes = None if is_cut_off else status.get("nodes")  # their recorded states may be outdated
+    nodes = finding_report.count_nodes(status)
     awaited = {"manager": len(managers) - ready}
     if nodes and (total := sum(nodes.values())):
         awaited["node"] = total - nodes.get("ready", 0)

@@ -62,7 +62,7 @@ def attention(
     return {
         **shown,
         "managers": status["managers"],
-        "nodes": status.get("nodes") or {},
+        "nodes": finding_report.count_nodes(status) or {},
         "omission": omission,
         "status": status,
     }
@@ -94,8 +94,9 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
     repair = _find_rollback(client, finding["fixes"][0]) if fixes else None
     if fixes and objects and finding_report.is_exposure(finding):
         repair = Repair("rotate", f"Rotate {objects[0]['name']}", {"secret": objects[0]["name"]})
+    # These have no caption, so after a fix they would seem to belong to its caption.
     named = [(line, "") for line in commands.named_in(why)]
-    return ShownFinding(parts, links, [*fixes, *named], repair)
+    return ShownFinding(parts, links, [*named, *fixes], repair)
 
 
 def _find_rollback(client: PageClient, fix: Fix) -> Repair | None:
