@@ -50,7 +50,8 @@ class Site:
         plain = socket.create_connection(("127.0.0.1", self.server.port), timeout=30)
         connection = context.wrap_socket(plain, server_hostname="127.0.0.1")
         started = len(self.application.requests)
-        connection.sendall("".join(f"{line} HTTP/1.1\r\n\r\n" for line in requests).encode())
+        heads = [f"{line} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" for line in requests]
+        connection.sendall("".join(heads).encode())
         self.server.wait_until(lambda: len(self.application.requests) > started)
         return connection
 
