@@ -85,6 +85,11 @@ STORIES = (
         f"{_LEASED}; spoil b;"
         " remove web + create web certificate + attach web y b 30s + template web env y; rotate b"
     ),
+    # The agent died while it overwrote an old manifest, and its successor did not see the lease.
+    (
+        "create web certificate + attach web x b none + attach web y a 30s;"
+        " swap web y c default + rotate b c; swap web y e none; die 32 + suspend 61; start"
+    ),
     # The model took a swapped secret in a full volume for a detached one. It has its minute.
     (
         "create web + attach web x d + attach web y e; fill web-volume pages 1; swap web x b;"

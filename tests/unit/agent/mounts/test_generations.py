@@ -339,6 +339,17 @@ UPDATES = {
 }
 
 
+def until_killed(call, steps):
+    """Return `call`, changed to raise Killed instead once the iterator `steps` is used up."""
+
+    def step(*arguments, **options):
+        if not next(steps, False):
+            raise Killed
+        return call(*arguments, **options)
+
+    return step
+
+
 @pytest.mark.parametrize("update", UPDATES)
 def test_agent_killed_while_publishing_leaves_either_all_old_files_or_all_new_files(
     generations, directory, tmp_path, monkeypatch, update
@@ -347,12 +358,6 @@ def test_agent_killed_while_publishing_leaves_either_all_old_files_or_all_new_fi
 
     def read(place):
         return {path.name: path.read_bytes() for path in place.glob("[!.]*") if path.exists()}
-
-    def until_killed(call, steps):
-        return lambda *names, **options: call(*names, **options) if next(steps, 0) else kill()
-
-    def kill():
-        raise Killed
 
     for count in itertools.count():
         publish(generations, *itertools.starmap(build_file, old.items()))
@@ -494,6 +499,26 @@ def test_restarted_agent_finishes_an_interrupted_deletion_of_files(
     generations.adopt()
     assert list_names(tmp_path) == {"api", "..data", "..2"}
     assert list_names(tmp_path / "..2") == {"api", "..manifest"}
+
+
+def test_agent_killed_while_erasing_old_files_never_adopts_them_without_their_manifest(
+    generations, directory, monkeypatch
+):
+    """Only the manifest tells a restarted agent that the lease of an old file has expired."""
+    for count in itertools.count():
+        publish(generations, build_file("db", b"old"))
+        publish(generations, build_file("db", b"new"))
+        steps = iter(count * [True])
+        with monkeypatch.context() as patched, contextlib.suppress(Killed):
+            for name in ("ftruncate", "rename", "unlink", "rmdir"):
+                patched.setattr(os, name, until_killed(getattr(os, name), steps))
+            generations.drop_superseded()
+            break
+        restarted = Generations(directory)
+        restarted.adopt()
+        assert {restarted.manifest(name) for name in restarted.list_superseded()} <= {b"manifest"}
+        restarted.clear()
+    assert count > 3
 
 
 @pytest.mark.parametrize("complete", [True, False])
