@@ -54,6 +54,14 @@ async def put(engine: interface.Engine, key: bytes, value: bytes) -> str:
     return type(outcome).__name__
 
 
+def reserve_address() -> str:
+    """Return a free address that no other program is given, even while its member is stopped."""
+    holder = cleanup.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so etcd can still listen there
+    holder.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{holder.getsockname()[1]}"
+
+
 async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     """Start three members of etcd, of which any two can commit a write."""
     untested = await etcd_member.find_untested_minor(program)
@@ -66,11 +74,9 @@ async def show_raft(program: Path, disk: Path, run: Path) -> etcd.EtcdEngine:
     peer_pem.write_bytes(b"".join(ca.issue_engine_certificate(authority, "any", hosts=())))
     ca_pem.write_bytes(authority.certificate.public_bytes(Encoding.PEM))  # for the members' own TLS
 
-    ports = {name: socket.create_server(("127.0.0.1", 0)) for name in ("m1", "m2", "m3")}
-    peers = {name: f"127.0.0.1:{port.getsockname()[1]}" for name, port in ports.items()}
+    peers = {name: reserve_address() for name in ("m1", "m2", "m3")}
     started = []
     for name, peer in peers.items():
-        ports[name].close()  # it only reserved a free port
         settings = etcd_member.MemberSettings(
             name,
             program,

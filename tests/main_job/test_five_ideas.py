@@ -53,7 +53,7 @@ def run(tmp_path_factory):
         find_etcd_binaries()[0],
     ]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=300, check=False)
-    assert done.returncode == 0, done.stdout
+    assert done.returncode == 0, done.stdout + done.stderr
     assert done.stderr == "", done.stdout
     return done.stdout, trace.read_text().splitlines()
 
