@@ -56,6 +56,7 @@ def test_lab_tour_without_root_falls_back_to_sqlite_if_etcd_is_too_old(account: 
     }
     assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", text)
     assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", text)
+    assert "To see everything, run `" in text.partition("Stopping all processes")[2]
     assert "make " not in " ".join(re.findall(r"`[^`]*`", text))
     (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", text)
     assert Path(page).is_file()
@@ -69,7 +70,8 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     assert lab.returncode == NOT_SHOWN, seen
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [6, 6, 4]
     assert list_named_ideas(seen) == set(Idea)
-    assert "To see everything" in seen
+    introduction = " ".join(seen.partition("\n── ")[0].split())
+    assert "To see isolation too, run `sudo " in introduction
     assert "To see the rest" not in seen, "the remedy is not repeated after each step"
     assert "unshare" not in seen
     assert account.find_leftovers() == []
