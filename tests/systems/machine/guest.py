@@ -13,6 +13,7 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
 from tests.harness.clusters.running import wait_until
 
@@ -37,6 +38,16 @@ KERNEL_OPTIONS = (
 )
 
 
+def can_use_kvm():
+    """Return whether KVM is accessible, and the processor has hardware virtualisation.
+
+    Some virtual machines have `/dev/kvm` without it. There, the firmware hangs with "KVM internal
+    error".
+    """
+    has_hardware = re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text())
+    return bool(has_hardware) and os.access("/dev/kvm", os.R_OK | os.W_OK)
+
+
 class Guest:
     """A QEMU virtual machine. `directory` holds its disk image, TPM state and logs."""
 
@@ -50,8 +61,7 @@ class Guest:
         subprocess.run(["mkswap", self.swap], check=True, capture_output=True)
 
     def power_on(self):
-        has_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK)
-        processor = "-accel kvm -cpu host" if has_kvm else "-accel tcg -cpu Westmere"
+        processor = "-accel kvm -cpu host" if can_use_kvm() else "-accel tcg -cpu Westmere"
         for stale in self.directory.glob("*.sock"):
             stale.unlink()
         self._start(TPM.split())
