@@ -46,6 +46,7 @@ CLONE_NEWPID = 0x20000000
 
 PR_SET_PDEATHSIG = 1
 PR_SET_DUMPABLE = 4
+PR_SET_NAME = 15
 PR_SET_SECCOMP = 22
 PR_CAPBSET_DROP = 24
 PR_SET_CHILD_SUBREAPER = 36
@@ -265,6 +266,15 @@ def prctl(option: int, argument: int = 0) -> int:
     """Call prctl(2) with `option` and `argument`, passing zero for the remaining arguments."""
     zeros = [ctypes.c_ulong(0)] * 3
     return _checked(_libc.prctl(option, ctypes.c_ulong(argument), *zeros), f"prctl {option}")
+
+
+def set_process_name(name: str) -> None:
+    """Set the name that /proc/PID/comm shows. Call this from the main thread.
+
+    Writing to that file would need root, because root owns it while the process is not dumpable.
+    """
+    buffer = ctypes.create_string_buffer(name.encode())
+    prctl(PR_SET_NAME, ctypes.addressof(buffer))
 
 
 def set_seccomp_filter(instructions: bytes) -> None:

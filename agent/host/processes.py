@@ -80,10 +80,10 @@ def identify(pid: int) -> str:
 def mark_as_job() -> None:
     """Rename this process to mark it as the supervisor of a job, such as `exec --job`.
 
-    The agent does not count a job among the service's running programs. Call this function as root,
-    before the job starts.
+    The agent does not count a job among the service's running programs. Call this function before
+    the job starts.
     """
-    Path("/proc/self/comm").write_text(_JOB)
+    linux.set_process_name(_JOB)
 
 
 def is_job(supervisor: Path) -> bool:
