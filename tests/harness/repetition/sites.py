@@ -6,6 +6,8 @@ import tempfile
 import time
 from pathlib import Path
 
+import msgspec
+
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
@@ -24,6 +26,13 @@ _VOLATILE_FILES = re.compile(
 
 The current generation is still compared, through its symlinks.
 """
+
+
+def _drop_heartbeat(kind, plaintext):
+    """Return a record without the time of the managers' heartbeat, which no command changes."""
+    if kind != Kind.CLUSTER:
+        return plaintext
+    return msgspec.msgpack.decode(plaintext) | {"alive_at": None}
 
 
 class ObservedCluster:
@@ -86,7 +95,9 @@ class ObservedCluster:
             file, UnlockKey.parse(SecretBytes(self.cluster.unlock_key.encode()))
         )
         records = {
-            f"{entry.kind} {entry.key.hex()}": backup.open_entry(entry).plaintext
+            f"{entry.kind} {entry.key.hex()}": _drop_heartbeat(
+                entry.kind, backup.open_entry(entry).plaintext
+            )
             for entry in backup.entries()
             if entry.kind in _KINDS
         }
