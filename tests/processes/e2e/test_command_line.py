@@ -23,6 +23,8 @@ from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.documentation.pages import read_section
 from tests.harness.training.lab_place import REPOSITORY
 
+pytestmark = pytest.mark.needs_root
+
 
 @dataclass(frozen=True, slots=True)
 class CommandLineSite:

@@ -80,6 +80,7 @@ def fill_disk(directory: Path) -> Path:
 
 
 @pytest.mark.needs_sqlite(reason="the log that etcd preallocates does not fit on the small disk")
+@pytest.mark.needs_root
 def test_manager_is_not_ready_while_locked_or_out_of_disk_space() -> None:
     with running_cluster() as cluster:
         (manager,) = cluster.managers

@@ -26,6 +26,8 @@ from tests.processes.e2e.under_systemd import (
 
 __all__ = ["base", "systemd"]  # fixtures
 
+pytestmark = pytest.mark.needs_root
+
 
 def test_cluster_works_under_the_shipped_systemd_units(systemd: UserSystemd) -> None:
     check_cluster_under_units(systemd)

@@ -4,6 +4,8 @@ import stat
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.harness.clusters.running import AgentProcess, RunningCluster, running_cluster, wait_until
 
 WITHOUT_CAPABILITIES = ["setpriv", "--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
@@ -35,6 +37,7 @@ def _start_unprivileged_agent(cluster: RunningCluster, given_root: Path) -> Agen
     return agent
 
 
+@pytest.mark.needs_root
 def test_unprivileged_agent_writes_secrets_to_a_premounted_tmpfs_but_not_to_a_disk() -> None:
     with running_cluster() as cluster:
         given_root = cluster.base / "volumes"
