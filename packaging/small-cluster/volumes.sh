@@ -52,7 +52,7 @@ wait_for_takeover() {
 wait_for_session() { # after an unlock, the agent needs some seconds to call again, and until then has no files to mount
     deadline=$(($(date +%s) + 30))
     until docker exec "$(container_of agent)" strongroom-agent doctor 2>/dev/null | grep -q ' session  *open'; do
-        [ -n "$(container_of agent)" ] && [ "$(date +%s)" -lt "$deadline" ] || return 0
+        [ -n "$(container_of agent)" ] && [ "$(date +%s)" -lt "$deadline" ] && ! waits_for_admission || return 0
         sleep 1
     done
 }
