@@ -49,21 +49,12 @@ wait_for_takeover() {
         fail "the manager runs, but its agent does not, probably because another one runs on the host; see \`$self compose logs agent\`. Stop that agent and repeat this command, or run \`$self stop\`"
 }
 
-wait_for_session() { # after an unlock, the agent needs some seconds to call again, and until then has no files to mount
-    deadline=$(($(date +%s) + 30))
-    until docker exec "$(container_of agent)" strongroom-agent doctor 2>/dev/null | grep -q ' session  *open'; do
-        [ -n "$(container_of agent)" ] && [ "$(date +%s)" -lt "$deadline" ] && ! waits_for_admission || return 0
-        sleep 1
-    done
-}
-
 warn_about_emptied_containers() {
     emptied=$(list_used_volumes | while read -r mount name volume; do
         # Inspect first: only then does Docker forget a volume that the agent lacks, and let it be created again.
         { docker volume inspect "$volume" >/dev/null 2>&1 && [ "$mount" != erased ]; } || echo "$name"
     done | sort -u | xargs)
     [ -n "$emptied" ] || return 0
-    waits_for_admission || wait_for_session
     warn "these containers have lost their files, because the agent's data were gone or another agent ran here: $emptied. First create any missing volumes again; in each compose project, run:
   $compose_program up -d
 Then restart them:

@@ -151,3 +151,16 @@ def test_hooks_that_are_removed_as_the_manual_says_stay_away(shop):
         shop.run_in_cluster_dir(*read_section_commands("small-cluster#remove-the-hooks"), START)
     assert "hook" not in shop.type(f"docker inspect {find_container('m1', CLUSTER)}")
     assert "hook" not in shop.type("docker volume ls")
+
+
+def test_start_fails_if_the_agent_cannot_call_although_its_node_is_still_listed_as_ready(shop):
+    """The override replaces the agent. The manager notices its absence only after 15 seconds."""
+    override = SETTINGS / "strongroom.override.yml"
+    override.write_text("services: {agent: {extra_hosts: ['m1:127.0.0.1']}}\n")
+    with shop.expect_no_disruption():
+        printed = shop.refused(START)
+        assert "ready; try" not in printed
+        logs, retry = re.findall(r"`(.*?)`", printed.splitlines()[-1])
+        assert "m1:7443" in shop.run_in_cluster_dir(logs)
+        override.unlink()
+        assert "ready; try" in shop.run_in_cluster_dir(retry)
