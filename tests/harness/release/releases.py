@@ -2,7 +2,7 @@
 
 import base64
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -50,28 +50,11 @@ class Release:
         return str(path)
 
 
-V1: Final = Release("0.1.0", REPOSITORY / "build" / "release-0.1.0", 1)
-V2: Final = Release("0.2.0", REPOSITORY / "build" / "release-0.2.0", 2)
-V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
-V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
-V5: Final = Release("0.5.0", REPOSITORY / "build" / "release-0.5.0", 5)
-V6: Final = Release("0.6.0", REPOSITORY / "build" / "release-0.6.0", 5)
-V7: Final = Release("0.7.0", REPOSITORY / "build" / "release-0.7.0", 6)
-V8: Final = Release("0.8.0", REPOSITORY / "build" / "release-0.8.0", 7)
+PREVIOUS: Final = Release("0.9.0", REPOSITORY / "build" / "release-0.9.0", 8)
+"""The only old release whose programs run beside today's. `tests/vectors` has the others' data."""
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
-RELEASED: Final = (V1, V2, V3, V4, V5, V6, V7, V8)
-OLDER: Final = frozenset(RELEASED[:-1])
-"""All releases but the newest. Only `make test-all` runs them; `.ci/run` only reads their data."""
-
-
-def pair_with_current(releases: Iterable[Release]) -> list[tuple[Release, Release]]:
-    """Return each release paired with the current checkout, in both orders."""
-    return [pair for release in releases for pair in ((NEW, release), (release, NEW))]
-
-
-def list_releases_up_to(release: Release) -> tuple[Release, ...]:
-    """Return a release and those before it, the oldest first."""
-    return RELEASED[: RELEASED.index(release) + 1]
+MIXED: Final = ((NEW, PREVIOUS), (PREVIOUS, NEW))
+"""Both orders in which two programs can come from different releases."""
 
 
 class ReleaseShell(CommandLine):
