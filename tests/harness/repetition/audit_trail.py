@@ -16,6 +16,7 @@ NO_ENTRY = {
     "unlock": "changes no record",
     "init": "precedes the audit log",
     "store recover-space": "changes no record",
+    "upgrade finish": "changes no record",
     "key rotate --root": "moves all entries to an archive, its own too",
 }
 """The beginnings of the command lines that leave no entry in the store, and why."""
@@ -27,7 +28,6 @@ NO_CHANGES = {
     "store migrate": ("store.migrate", "copies the whole store"),
     "store recover-quorum": ("quorum.recover", "rebuilds the whole store"),
     "key rotate": ("key.rotate", "changes only the keyring, which is no record"),
-    "upgrade finish": ("upgrade.finish", "is committed while the store has the old format"),
     "operator accept": ("operator.accept", "`detail` lists what was accepted"),
     "operator admit": ("operator.admit", "frees the name of an operator who is removed already"),
     "backup lost --resume": ("node.admit", "`detail` says that rotations resume"),

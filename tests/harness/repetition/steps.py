@@ -6,7 +6,6 @@ from unittest import mock
 
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.storage import engine_start
-from strongroom.cluster.seal import keyring
 from strongroom.lab.tasks.results import Class
 from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.clusters.running import wait_until
@@ -55,11 +54,6 @@ def erase_manager(site):
     members.store = SharedStore()
     site.stack.enter_context(mock.patch.object(engine_start, "start_engine", members._start_engine))
     manager.start()
-
-
-def use_old_store_format(site):
-    older = mock.patch.object(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
-    site.stack.enter_context(older)
 
 
 def lose_quorum(site):

@@ -201,7 +201,6 @@ SIMULATED = {
     "founding": (
         "context rm default",
         steps.erase_manager,
-        steps.use_old_store_format,
         Refused(
             "init --engine etcd --unlock-key-file first.key {here}", _HAS_CLUSTER, advice=_RENEW
         ),
