@@ -7,7 +7,7 @@ the agent that runs on each node.
 import os
 import sys
 
-__version__ = "0.9.0"
+__version__ = "1.0.0"
 
 
 TYPE_CHECKING = False  # an import would slow every command
