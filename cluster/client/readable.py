@@ -12,6 +12,7 @@ PERSON: Final = re.compile(r"spiffe://[^/ ]+/(?:operator|manager|node)/")
 MEMORY: Final = {"secure": "never swapped", "weak": "weakly protected", "insecure": "not protected"}
 """What holds for the memory of a node's files, by the `strength` that the node reports."""
 
+_TIME_AS_WORD: Final = re.compile(rf"(?<![^ (]){TIME.pattern}(?=[,;:).]*( |$))")
 _AGES_S: Final = (("years", 31_557_600), ("months", 2_629_800), ("days", 86_400), ("hours", 3_600))
 _KIB: Final = 1024
 
@@ -20,6 +21,18 @@ def who(caller: object) -> str:
     """Shorten a SPIFFE id for display by removing its `spiffe://TRUST_DOMAIN/` prefix."""
     name = str(caller or "-")
     return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
+
+
+def format_times_and_names(message: str) -> str:
+    """Return `message` with its timestamps and SPIFFE ids in the forms that people read.
+
+    Text in backticks is never changed, because users type it.
+    """
+    parts = re.split("(`[^`]*`)", message)
+    for number in range(0, len(parts), 2):
+        with_times = _TIME_AS_WORD.sub(lambda found: f"{exact_time(found[0])} UTC", parts[number])
+        parts[number] = PERSON.sub(lambda found: who(found[0]), with_times)
+    return "".join(parts)
 
 
 def size(count: float) -> str:

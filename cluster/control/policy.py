@@ -476,8 +476,8 @@ def _explain_denial(principal: Principal, action: Action) -> str:
             return f"what a deployer creates carries all of their labels; add {labels}"
         case Role.DEPLOYER if is_for_role:
             return (
-                f"{action.value} is not permitted on this object, or there is no such object; a "
-                "deployer reaches only what carries their labels"
+                f"you may not do this ({action.value}) with this object, or there is no such "
+                "object; a deployer reaches only what carries their labels"
             )
         case Role.MEMBER if is_for_role and not principal.grants:
             name = principal.identity.subject if principal.identity is not None else "NAME"
@@ -495,8 +495,8 @@ def _explain_denial(principal: Principal, action: Action) -> str:
             return f"what you create carries a label that a team of yours controls; add {labels}"
         case Role.MEMBER if is_for_role:
             return (
-                f"{action.value} is not permitted on this object, or there is no such object; "
-                "`strongroom team ls` shows what your teams grant"
+                f"you may not do this ({action.value}) with this object, or there is no such "
+                "object; `strongroom team ls` shows what your teams grant"
             )
         case (
             Role.ADMIN | Role.AUDITOR | Role.BACKUP | Role.LOCAL_ROOT | Role.DEPLOYER | Role.MEMBER

@@ -66,6 +66,11 @@ def check_name(text: str) -> str:
     return text
 
 
+def quote_taken_name(name: str) -> str:
+    """Quote a name that is in use. If it has capitals, add that other capitals would not help."""
+    return repr(name) if name == name.lower() else f"{name!r} (case is ignored)"
+
+
 def check_service_name(text: str) -> str:
     """Return `text` if it is a valid service name, else raise InvalidName.
 

@@ -26,7 +26,7 @@ from strongroom.cluster.control.rules.secrets.references import (
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.labels import LabelChange, LabelsChanged
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name
+from strongroom.cluster.protocol.ids import SecretId, VersionNumber, check_name, quote_taken_name
 from strongroom.cluster.protocol.labels import carries, changed_labels, without_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
@@ -276,8 +276,8 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"
     raise errors.AlreadyExists(
-        f"there is already {'an' if kind is Kind.OPERATOR else 'a'} {kind.value} named {name!r} "
-        f"(case is ignored); {advice}"
+        f"there is already {'an' if kind is Kind.OPERATOR else 'a'} {kind.value} named "
+        f"{quote_taken_name(name)}; {advice}"
     )
 
 

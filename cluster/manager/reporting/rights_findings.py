@@ -18,6 +18,7 @@ from strongroom.cluster.manager.reporting.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.rights import Leftover
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
+from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.store.view import View
 
 
@@ -29,7 +30,7 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
     """
     if _sees_rights(principal) and (rights := waiting_rights.list_all(view)):
         kinds = Counter(right["kind"] for right in rights)
-        counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
+        counts = ", ".join(counted(number, kind) for kind, number in kinds.items())
         flag = " --admin-socket" if principal.role is Role.LOCAL_ROOT else ""
         yield weak(
             Code.RIGHTS_AWAIT_ADMISSION,

@@ -11,6 +11,7 @@ from strongroom.cluster.protocol.api.exposure import show_node_exposure
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
 from strongroom.cluster.protocol.api.services import list_tasks
 from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.rotation_steps import describe_step
 from strongroom.cluster.protocol.task_states import Doubt
 
 ROWS: Final = 50
@@ -123,7 +124,7 @@ def describe_rotation(
         return [Line("bad", f"the rotation failed: {error}; {see}")]
     if not rotation["settled"]:
         why = f"; last error: {error}; {see}" if error else ""
-        return [Line("warn", f"the rotation is in step {rotation['step']}{why}")]
+        return [Line("warn", f"the rotation is {describe_step(rotation['step'])}{why}")]
     since = str(started.get("requested_at") or rotation.get("started_at"))
     revoked = rotation_report.revoked_since(status, since)
     result = rotation_report.describe_result("is primary", status, rotation, revoked)

@@ -214,7 +214,7 @@ def _services(view: View, principal: policy.Principal) -> _Searched[ServiceRecor
 
 def _shortage(view: View, service: ServiceRecord) -> str:
     placed = len(view.tasks_of_service(ServiceId(service.id)))
-    return "node down" if placed >= (service.spec.replicas or 1) else "lacks tasks"
+    return "node down" if placed >= (service.spec.replicas or 1) else "lacks nodes"
 
 
 def _nodes(view: View, principal: policy.Principal) -> _Searched[NodeRecord]:
