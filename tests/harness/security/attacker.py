@@ -50,6 +50,7 @@ from tests.harness.clusters.running import (
     parse_node_id,
 )
 from tests.harness.documentation.api_schema import validate_in_tests
+from tests.harness.fakes.agent_messages import build_agent_hello, respond_as_agent
 
 TIMEOUT_S: Final = 30.0
 
@@ -281,13 +282,20 @@ class RawSession:
             self._socket.send(framed)
 
     def receive(self, timeout_s: float = TIMEOUT_S) -> wire.FromManager | None:
-        """Return the next message; None when the session has ended."""
+        """Return the next message; None when the session has ended.
+
+        A request that the manager needs a response to gets one, and is skipped.
+        """
         try:
             frame = self._socket.recv(timeout=timeout_s)
         except (ConnectionClosed, OSError):
             return None
         assert isinstance(frame, bytes)
-        return wire.decode_from_manager(frame)
+        message = wire.decode_from_manager(frame)
+        if (response := respond_as_agent(message)) is None:
+            return message
+        self.send(response)
+        return self.receive(timeout_s)
 
     def receive_until_closed(self) -> list[wire.FromManager]:
         """Return every message until the manager ends the session."""
@@ -324,17 +332,7 @@ class RawSession:
 
 def build_hello(**changed: object) -> wire.Hello:
     """Return an agent's `Hello` message, with `changed` overriding the default fields."""
-    fields: dict[str, object] = {
-        "formats": (wire.FORMAT,),
-        "agent_version": "0",
-        "boot_id": "b",
-        "mounts": "kernel",
-        "strength": "secure",
-        "held": (),
-        "highest": None,
-        "envelope_keys": _KEYS.public_keys(),
-    }
-    return wire.Hello(**cast("dict[str, Any]", {**fields, **changed}))
+    return build_agent_hello(**{"envelope_keys": _KEYS.public_keys(), **changed})
 
 
 def count_open_files(pid: int) -> int:

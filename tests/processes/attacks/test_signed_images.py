@@ -23,7 +23,7 @@ def fetch_assigned_signatures(cluster, node):
     """Return the image signatures that the manager sends to an agent that verifies images."""
     session = RawSession(cluster.managers[0], node)
     try:
-        session.hello(capabilities=(wire.SIGNED_IMAGES,))
+        session.hello(checks_images=True)
         while True:
             match session.receive():
                 case wire.Snapshot(services=(service,)) | wire.Delta(changed=(service,)):

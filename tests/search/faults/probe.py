@@ -31,6 +31,7 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError
+from tests.harness.fakes.agent_messages import build_agent_hello, respond_as_agent
 
 STAY_S: Final = (0.5, 10.0)
 STAY_WITHOUT_MAJORITY_S: Final = 10.0
@@ -81,10 +82,7 @@ class Probe:
                 highest = None
             self._write("hello", manager=address, highest=_get_revision_number(highest))
             held = self._list_held()
-            hello = wire.Hello(
-                (wire.FORMAT,), "probe", "probe", "kernel", "", held, highest, self._keys,
-                renews_early=True, capabilities=(wire.MAJORITY,),
-            )  # fmt: skip
+            hello = build_agent_hello(held=held, highest=highest, envelope_keys=self._keys)
             await connection.send(wire.encode(hello))
             self._snapshot_received.clear()
             asking = asyncio.create_task(self._request_snapshots(connection))
@@ -144,8 +142,8 @@ class Probe:
                     self._store_certificate(certificate)
                 case wire.Wipe() | wire.Refusal() as end:
                     self._write(type(end).__name__.lower())
-                case _:
-                    pass
+                case request:
+                    await _respond(connection, request)
 
     async def _request_certificates(
         self, connection: ClientConnection, renewal: wire.RenewEarly
@@ -222,6 +220,11 @@ class Probe:
 
 def _get_revision_number(pair: wire.RevisionPair | None) -> int | None:
     return pair.number if pair is not None else None
+
+
+async def _respond(connection: ClientConnection, request: wire.FromManager) -> None:
+    if (response := respond_as_agent(request)) is not None:
+        await connection.send(wire.encode(response))
 
 
 def _pair(key: wire.VersionKey) -> tuple[str, int]:

@@ -24,6 +24,7 @@ from websockets.exceptions import WebSocketException
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.protocol import dev_paths, wire
 from tests.harness.clusters.running import Credential
+from tests.harness.fakes.agent_messages import NO_FILES
 from tests.harness.security.attacker import build_hello
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
@@ -232,7 +233,11 @@ class SimulatedStage(Stage):
             with contextlib.suppress(OSError, WebSocketException):
                 async with connect(address, ssl=credential.context(), proxy=None) as session:
                     await session.send(wire.encode(build_hello()))
-                    return isinstance(wire.decode_from_manager(await session.recv()), wire.Welcome)
+                    message = wire.decode_from_manager(await session.recv())
+                    if isinstance(message, wire.InventoryRequest):
+                        await session.send(wire.encode(NO_FILES))
+                        message = wire.decode_from_manager(await session.recv())
+                    return isinstance(message, wire.Welcome)
             return False
 
         # A handshake costs as much as a whole observation: each manager refuses only once.

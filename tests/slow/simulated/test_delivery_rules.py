@@ -42,6 +42,7 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.steps import Replace, Write
+from tests.harness.fakes.agent_messages import build_agent_hello, respond_as_agent
 from tests.harness.simulation.cluster import TRUST_DOMAIN, simulate
 from tests.harness.simulation.skipping_loop import TIMEOUT_S
 
@@ -116,7 +117,7 @@ class ScriptedNode:
         data = cluster.path("n1", "web", "db").parents[2] / "data"
         identity = DataDirectory(data).fetch_identity()
         self.id = identity.id.subject
-        self.capabilities = (wire.INVENTORY,)
+        self.checks_images = False
         self.policies = ()
         self.address = cluster.managers["m1"].config.api_address
         self.tls = client_context(identity.bundle.control, identity.chain_pem, identity.key_pem)
@@ -133,16 +134,17 @@ class ScriptedNode:
         second is "issued" or the certificate request's error code. If the manager refuses the
         session, both are that error's code.
         """
-        hello = wire.Hello((wire.FORMAT,), "1.0", "boot", "given", "secure", (), None, self.keys)
+        hello = build_agent_hello(
+            mounts="given", envelope_keys=self.keys, checks_images=self.checks_images
+        )
         with contextlib.suppress(ConnectionClosed):  # the refusal is still to be read
-            hello = replace(hello, capabilities=self.capabilities, renders=True)
             await socket.send(wire.encode(hello))
         delivered = "nothing"
         while True:
             match wire.decode_from_manager(await socket.recv()):
-                case wire.InventoryRequest():
+                case wire.InventoryRequest() | wire.UseRequest() as question:
                     inventory = wire.Inventory((), is_last=True, policies=self.policies)
-                    await socket.send(wire.encode(inventory))
+                    await socket.send(wire.encode(respond_as_agent(question, inventory)))
                 case wire.Values():
                     delivered = "value"
                 case wire.Snapshot(services=assigned):
@@ -191,7 +193,7 @@ class Conditions:
         pass
 
     async def checking(self):
-        self.node.capabilities += (wire.SIGNED_IMAGES,)
+        self.node.checks_images = True
 
     async def evicted(self):
         await self.send(remove_node("n1"))

@@ -5,18 +5,16 @@ allowed back into the cluster.
 import pytest
 from msgspec.structs import replace
 
-from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.dispatcher.held_files import (
     build_held_file,
-    build_hello_with_files,
     build_lost_versions,
     report_unadmitted,
 )
-from tests.unit.dispatcher.lab import DispatchLab, FakeAgentConnection
+from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.fixture
@@ -61,21 +59,6 @@ async def test_preview_of_readmitting_a_node_lists_new_secrets_separately_for_ea
     await report_unadmitted(lab, node_id, build_held_file(lab, "card", 1))
     assert read_preview(lab) == {"removed": ["card:1"]}
     assert read_preview(lab, "certificate") == {"removed": True}
-
-
-async def test_node_admission_preview_works_for_an_agent_that_sends_no_file_inventory(
-    lab,
-):
-    """After a restore, an admin can preview which secret versions a node would get if it were
-    admitted again. The preview must know what the node already has. If the agent sends no file
-    inventory, the manager takes that from the agent's opening `Hello` message.
-    """
-    node_id = await lab.deploy_service("card", "same")
-    await begin_incarnation(lab)
-    link = FakeAgentConnection(None, NodeKeys.generate(node_id))
-    hello = build_hello_with_files(node_id, (build_held_file(lab, "same", 1),))
-    await lab.presence.lost.receive_unadmitted(node_id, link, hello)
-    assert read_preview(lab) == {"red": ["card:1"]}
 
 
 @pytest.mark.parametrize("is_confined_again", [False, True])

@@ -3,8 +3,6 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import msgspec
-
 from strongroom.cluster.backup.lost import LostVersions
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.pki.node_envelope import NodeKeys
@@ -50,28 +48,21 @@ def build_held_file(
     return wire.HeldFile(service_id, service, secret_id, version, name, name, config=False)
 
 
-def build_hello_with_files(
-    node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str
-) -> wire.Hello:
-    keys = (wire.VersionKey(file.secret_id, file.version) for file in files)
-    hello = build_hello(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
-    names = {file.secret_id: file.name for file in files}
-    return msgspec.structs.replace(hello, renders=True, names=names, capabilities=capabilities)
+def _list_keys(files: tuple[wire.HeldFile, ...]) -> list[wire.VersionKey]:
+    return [wire.VersionKey(file.secret_id, file.version) for file in files]
 
 
 @asynccontextmanager
 async def connect_with_files(
-    lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
+    lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile
 ) -> AsyncIterator[ConnectedAgent]:
     """Allow a node back into a restored cluster, and yield its connected agent.
 
     On connecting, the agent tells the manager that it still has the secret files in `files`.
     """
     await admit(lab, node_id)
-    hello = build_hello_with_files(node_id, files, *(() if is_released else (wire.INVENTORY,)))
-    async with lab.connect_agent(node_id, hello=hello) as agent:
-        if not is_released:
-            agent.link.send_as_agent(wire.Inventory(files, is_last=True))
+    inventory = wire.Inventory(files, is_last=True)
+    async with lab.connect_agent(node_id, *_list_keys(files), inventory=inventory) as agent:
         await agent.wait_until_processed()
         agent.link._read = 0  # a manifest may have come before the lease
         yield agent
@@ -83,9 +74,9 @@ async def report_unadmitted(
     async def ignore(_message: wire.FromManager) -> None:
         return
 
-    link = FakeAgentConnection(ignore, NodeKeys.generate(node_id))
-    link.send_as_agent(wire.Inventory(files, is_last=True))
-    hello = build_hello_with_files(node_id, files, wire.INVENTORY)
+    keys = NodeKeys.generate(node_id)
+    link = FakeAgentConnection(ignore, keys, wire.Inventory(files, is_last=True))
+    hello = build_hello(*_list_keys(files), envelope_keys=keys.public_keys())
     await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     return link
 

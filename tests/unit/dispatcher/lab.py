@@ -23,6 +23,7 @@ from strongroom.cluster.store.barrier import FRESH_S
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
 from tests.harness.components.stores import StoreFixture
+from tests.harness.fakes.agent_messages import NO_FILES, build_agent_hello, respond_as_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import MANAGER, ControlLab
 
@@ -78,12 +79,20 @@ class WatchedEngine:
 
 
 class FakeAgentConnection:
-    """A fake connection that records the manager's messages and lets a test send the agent's."""
+    """A fake connection that records the manager's messages and lets a test send the agent's.
+
+    It responds to an InventoryRequest with `inventory`, and to a UseRequest with `use`.
+    """
 
     def __init__(
-        self, before_send: Callable[[wire.FromManager], Awaitable[None]], keys: NodeKeys
+        self,
+        before_send: Callable[[wire.FromManager], Awaitable[None]],
+        keys: NodeKeys,
+        inventory: wire.Inventory = NO_FILES,
+        use: wire.Use = wire.Use.IDLE,
     ) -> None:
-        self._keys = keys
+        self._keys, self._inventory, self._use = keys, inventory, use
+        self._listed: list[wire.Inventory] = []
         self.sent: list[wire.FromManager] = []
         self._before_send = before_send
         self._incoming: asyncio.Queue[wire.FromAgent | Exception] = asyncio.Queue()
@@ -96,9 +105,16 @@ class FakeAgentConnection:
         async with self._news:
             self.sent.append(wire.decode_from_manager(wire.encode(message)))
             self._news.notify_all()
+        response = respond_as_agent(message, self._inventory, self._use)
+        if isinstance(response, wire.Inventory):
+            self._listed.append(response)  # it overtakes what a test has queued for the session
+        elif response is not None:
+            self.send_as_agent(response)
 
     async def receive(self) -> wire.FromAgent:
         """Return the agent's next queued message, or raise the queued exception."""
+        if self._listed:
+            return self._listed.pop()
         message = await self._incoming.get()
         if isinstance(message, Exception):
             raise message
@@ -284,6 +300,8 @@ class DispatchLab(ControlLab):
         highest: wire.RevisionPair | None = None,
         hello: wire.FromAgent | None = None,
         serial: str = "",
+        inventory: wire.Inventory = NO_FILES,
+        use: wire.Use = wire.Use.IDLE,
     ) -> AsyncIterator[ConnectedAgent]:
         """Connect a fake agent for this node to the manager, and yield the agent.
 
@@ -298,7 +316,7 @@ class DispatchLab(ControlLab):
                     await self.on_values()
 
         keys = NodeKeys.generate(node_id)
-        link = FakeAgentConnection(before_send, keys)
+        link = FakeAgentConnection(before_send, keys, inventory, use)
         session = AgentSession(self.parts, node_id, link, "127.0.0.1", serial)
         link.send_as_agent(
             hello or build_hello(*held, highest=highest, envelope_keys=keys.public_keys())
@@ -325,11 +343,6 @@ class DispatchLab(ControlLab):
         )
 
 
-def build_hello(
-    *held: wire.VersionKey,
-    highest: wire.RevisionPair | None = None,
-    formats: tuple[int, ...] = (1,),
-    envelope_keys: tuple[wire.EnvelopeKey, ...] = (),
-) -> wire.Hello:
+def build_hello(*held: wire.VersionKey, **changed: object) -> wire.Hello:
     """Return the Hello message with which an agent opens a session."""
-    return wire.Hello(formats, "1.0", "boot", "kernel", "secure", held, highest, envelope_keys)
+    return build_agent_hello(held=held, **changed)

@@ -9,18 +9,15 @@ from strongroom.cluster.control.rules.placement import placement, returned_nodes
 from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
 from strongroom.cluster.control.rules.services import blocked_containers
 from strongroom.cluster.control.rules.services.blocked_containers import without_files_findings
-from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.wire import Use
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.polling import poll_until
 from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.held_files import fail_over_tasks, get_nodes_with_tasks
-from tests.unit.dispatcher.lab import build_hello
 
 
 @asynccontextmanager
@@ -30,22 +27,18 @@ async def report_use(lab, node_id, use):
     `use` is the reported state, such as running or idle. Yield the connection, and the Snapshot
     message in which the manager then lists the node's services.
     """
-    hello = build_hello(envelope_keys=NodeKeys.generate(node_id).public_keys())
-    hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))
-    async with lab.connect_agent(node_id, hello=hello) as agent:
-        first = await agent.link.next(wire.UseRequest | wire.Snapshot)
-        is_asked = isinstance(first, wire.UseRequest)
-        uses = {lab.view.service_by_name("web").record.id: use}
-        agent.link.send_as_agent(wire.UseReport(first.number if is_asked else 0, uses))
-        if is_asked:
+    async with lab.connect_agent(node_id, use=use) as agent:
+        if isinstance(await agent.link.next(wire.UseRequest | wire.Snapshot), wire.UseRequest):
             await agent.link.next(wire.Snapshot)
+        else:  # a node that was not asked makes its claim anyway
+            uses = {lab.view.service_by_name("web").record.id: use}
+            agent.link.send_as_agent(wire.UseReport(0, uses))
         await agent.wait_until_processed()
         agent.link.send_as_agent(wire.Resync(()))  # its response is decided after the report
         yield agent.link, await agent.link.next(wire.Snapshot)
 
 
-@pytest.mark.parametrize("stores", [FIRST_FORMAT, FORMAT_3], indirect=True)
-async def test_task_moves_back_to_its_recovered_node_even_in_an_old_store_format(lab):
+async def test_task_moves_back_to_its_recovered_node(lab):
     home, other = await fail_over_tasks(lab)
     async with report_use(lab, home, Use.RUNNING), report_use(lab, other, Use.IDLE):
         assert get_nodes_with_tasks(lab) == {home}
@@ -119,18 +112,17 @@ async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
-async def test_old_agent_keeps_secret_files_after_a_task_moves_to_another_node(
-    lab,
-):
+async def test_node_keeps_the_files_of_a_moved_task_if_a_program_may_use_them(lab):
     home, _ = await fail_over_tasks(lab)
-    async with lab.connect_agent(home, lab.key_of("db")) as agent:
+    async with lab.connect_agent(home, lab.key_of("db"), use=Use.UNKNOWN) as agent:
         (kept,) = (await agent.link.next(wire.Snapshot)).services
         assert kept.spec_number == wire.FORMER_TASK
         assert kept.files == ()
         assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
         assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
         await lab.services.update(lab.context(), "web", build_service_draft("web"))
-        assert (await agent.link.next(wire.Delta)).removed == (kept.service_id,)
+        (emptied,) = (await agent.link.next(wire.Delta)).changed
+        assert (len(kept.kept), emptied.kept) == (1, ())
 
 
 async def test_program_running_without_its_secret_files_is_shown_only_to_permitted_operators(lab):

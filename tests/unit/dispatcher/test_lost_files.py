@@ -206,21 +206,6 @@ async def test_task_health_is_unknown_while_its_files_are_missing_from_the_resto
         assert health() == ("unknown", "")
 
 
-async def test_old_agent_gets_no_updates_while_it_has_a_secret_newer_than_the_restored_backup(
-    lab: DispatchLab,
-):
-    node_id = await lab.deploy_service("db")
-    await begin_incarnation(lab)
-    async with connect_with_files(
-        lab, node_id, build_held_file(lab, "db", 2), is_released=True
-    ) as agent:
-        assert await deliver_manifests(agent) == []
-        *_, finding = findings(lab.view, ADMIN, lab.presence.lost)
-        assert "receive no change" in finding["why"]
-        await build_lost_versions(lab).discard(lab.context(), Discard(all=True))
-        await agent.link.next(wire.Snapshot)
-
-
 async def test_version_lost_in_a_restore_is_not_confused_with_a_new_one_of_the_same_number(
     lab: DispatchLab,
 ) -> None:

@@ -2,7 +2,6 @@
 
 from contextlib import asynccontextmanager
 
-import msgspec
 import pytest
 
 from strongroom.cluster.manager.reporting.rights_findings import lost_policies
@@ -29,12 +28,10 @@ async def report_policies(signing, *policies):
 
     Yield the agent, and the signing policy that the manager then sends for its service.
     """
-    hello = msgspec.structs.replace(
-        build_hello(envelope_keys=NodeKeys.generate(signing.node_id).public_keys()),
-        capabilities=(wire.SIGNED_IMAGES, wire.INVENTORY),
-    )
-    async with signing.lab.connect_agent(signing.node_id, hello=hello) as agent:
-        agent.link.send_as_agent(wire.Inventory((), is_last=True, policies=policies))
+    keys = NodeKeys.generate(signing.node_id).public_keys()
+    hello = build_hello(envelope_keys=keys, checks_images=True)
+    listed = wire.Inventory((), is_last=True, policies=policies)
+    async with signing.lab.connect_agent(signing.node_id, hello=hello, inventory=listed) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         await agent.acknowledge(snapshot)
         yield agent, snapshot.services[0].signing
