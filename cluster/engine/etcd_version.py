@@ -32,7 +32,7 @@ FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
 The bug shows when the etcd process is paused and then resumed. Even a linearizable read can then
 return outdated data (etcd issue 20418).
 """
-UPGRADE_PAGE: Final = "docs/how-to/upgrade.md#upgrade-etcd"
+UPGRADE_PAGE: Final = "docs/how-to/managers.md#upgrade-etcd"
 
 
 def parse_version(text: str) -> tuple[int, int, int]:

@@ -122,9 +122,8 @@ ELSEWHERE: Final = {
     ("clients#make-changes-in-the-browser", "strongroom ui"): "tests/processes/e2e/test_ui_edit.py",
     ("clients#the-page-in-containers", "docker"): "tests/systems/containers/test_page.py",
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/processes/release",
-    ("upgrade#replace-a-key-that-was-on-the-disk", ""): "tests/systems/machine",
+    ("disasters#replace-a-key-that-was-on-the-disk", ""): "tests/systems/machine",
     ("upgrade#go-back", ""): "tests/systems/year/test_going_back.py",
-    ("upgrade#prepare-agents-for-060-or-earlier", ""): "tests/systems/year/test_going_back.py",
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
     ("upgrade#a-lab-of-030-or-earlier", ""): "tests/systems/containers/test_upgrade.py",
 }
