@@ -42,7 +42,7 @@ def backup_routes(edge: Edge, backups: Backups) -> Router:
         exported: int | None = None,
     ) -> Response:
         principal = await edge.principal(request)
-        continued = None if since is None else Base(Revision.parse(since), base, exported)
+        continued = None if since is None else Base(Revision.parse(since), base, exported or 0)
         busy = "other backups are being created on this manager; try again later"
         release = slots.acquire(principal, busy)
         try:

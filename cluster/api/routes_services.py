@@ -39,11 +39,13 @@ def routes(edge: Edge, services: Services) -> Router:
 
     @router.write(api.update_service)
     async def update_service(
-        context: RequestContext, name: str, *, body: api.ServiceUpdate, skip_same: bool = False
+        context: RequestContext,
+        name: str,
+        *,
+        body: api.ServiceUpdate,
+        skip_same: bool = False,  # noqa: ARG001  # only managers of 0.9.0 need it
     ) -> Result[api.ServiceChanged]:
-        return await services.update(
-            context, name, body.spec, body.expected_spec_number, skip_same=skip_same
-        )
+        return await services.update(context, name, body.spec, body.expected_spec_number)
 
     router.write(api.roll_back_service)(services.rollback)
     router.write(api.remove_service)(services.remove)

@@ -16,9 +16,6 @@ The parts come in this order:
 - Exports (also type 5): each has 24 zero bytes and a piece of an audit export, as msgpack.
 - End (type 6): the encrypted number of audit records. It authenticates all preceding bytes.
 
-Exports reuse type 5 because `backup create` of release 0.2.0 refuses to save unknown types. That
-release cannot misread them: they occur only with store format 3, which it cannot decrypt.
-
 File format 1 is a full backup. File format 2 is an increment, which contains only records newer
 than its base backup. The head identifies the base by that file's final SHA-256.
 

@@ -3,8 +3,8 @@
 For each such key, a backup has a *slot*: a copy of the store's root key, encrypted for that key.
 Managers store none of these keys, but can encrypt for them (see `cluster.seal.offline_key`).
 
-An older cluster (before `strongroom upgrade finish`) has only one unlock key. Its slot is encrypted
-like a manager's seal file.
+A cluster from store format 1 has no list of unlock keys until a manager records its only key. The
+slot of that key is encrypted like a manager's seal file.
 
 A recovery key is 32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters. Two
 keys are derived from it with HKDF-SHA256: a *proof key* and an X25519 key. The root key is first

@@ -7,9 +7,9 @@ private key.
 Normally the mark is an HMAC (`private_mark`). Managers store it encrypted and never reveal it. They
 limit how often it can be compared, to prevent guessing.
 
-Before store format 3, the mark is embedded in the request id instead (`marked`). Request ids appear
-in logs, so a thief with the operator's key could test guesses against them. These marks therefore
-use scrypt (RFC 7914), which costs about 50 ms and 16 MiB per guess.
+A value that was imported before store format 3 has its mark in the request id instead (`marked`).
+Request ids appear in logs, so a thief with the operator's key could test guesses against them.
+These marks therefore use scrypt (RFC 7914), which costs about 50 ms and 16 MiB per guess.
 
 Source: ADR 0028.
 """

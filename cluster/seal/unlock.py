@@ -244,7 +244,7 @@ class _Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     next_root_key: bytes = b""
     """The new root key during a root key rotation.
 
-    At other times the field is omitted, so that release 0.1.0 can still read the seal file.
+    At other times the field is omitted.
     """
 
     def __repr__(self) -> str:

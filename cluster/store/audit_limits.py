@@ -1,8 +1,7 @@
 """Limits the addresses and changes in audit entries to what the store can hold. Pure.
 
 An audit entry is committed together with the change that it describes. So a long description could
-make a valid change too large for a transaction, and an older manager that dropped the unknown
-fields would compute a wrong digest. `batch` prevents both with these functions. It
+make a valid change too large for a transaction. `batch` prevents that with these functions. It
 also has them remove credentials, because every entry passes through it.
 """
 

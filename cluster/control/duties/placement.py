@@ -52,8 +52,7 @@ DEBOUNCE_PER_TARGET_S: Final = 0.0001
 """The extra delay between two rounds, for each task in an unfinished rollout.
 
 A rollout with many tasks is a large record, which is expensive to rewrite. A longer delay lets each
-write combine more updates. A rollout that is split into several records (store format 3) adds no
-delay.
+write combine more updates. A rollout that is split into several records adds no delay.
 """
 PAUSE_PER_ROUND: Final = 4.0
 """How many seconds the placement duty sleeps for each second that it has spent computing.

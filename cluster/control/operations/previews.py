@@ -12,12 +12,13 @@ from msgspec.structs import replace
 from strongroom.cluster.control.operations.nodes import Nodes
 from strongroom.cluster.control.operations.restrictions import describe_impact
 from strongroom.cluster.control.operations.scheduled import Scheduled
-from strongroom.cluster.control.operations.secrets import SECRETS, Secrets, with_terms
+from strongroom.cluster.control.operations.secrets import SECRETS, Secrets
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.requests import R, RequestContext, Requests
 from strongroom.cluster.control.rules.delivery.delivery import explain_unplaceable, needs_of
 from strongroom.cluster.control.rules.placement.returned_nodes import list_retained_tasks
+from strongroom.cluster.control.rules.secrets.versions import changed_terms
 from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.protocol.api import previews as api
 from strongroom.cluster.protocol.api.nodes import NodeChange
@@ -92,7 +93,7 @@ class Previews:
         """Validate the creation or update of a service, without storing it."""
         context = dataclasses.replace(context, previewed=[])
         if not body.is_new:
-            await self.services.update(context, name, body.spec, skip_same=True)
+            await self.services.update(context, name, body.spec)
         elif body.spec.name == name:
             await self.services.create(context, body.spec)
         else:
@@ -110,7 +111,7 @@ class Previews:
         # A new overlap need not fit a period that is about to change.
         has_new_period = plan.schedule is not None and plan.schedule.every_s is not None
         base = replace(secret, schedule=None) if plan.ends_schedule or has_new_period else secret
-        changed = with_terms(view, base, plan.terms, self.requests.clock.now_s())
+        changed = changed_terms(base, plan.terms, self.requests.clock.now_s())
         return replace(changed, schedule=secret.schedule)
 
 

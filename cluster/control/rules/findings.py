@@ -2,9 +2,8 @@
 
 Three fields of a finding need care:
 
-- `why` is the message: the problem, the suggested action, and a command that shows details. Older
-  clients and piped output rely on this text.
-- `fixes` lists suggested commands. Put new advice here, so that the message stays the same.
+- `why` is the message: the problem, the suggested action, and a command that shows details.
+- `fixes` lists suggested commands.
 - `objects` lists the affected objects, such as secrets and nodes. Include only objects that the
   message names, so that the list discloses nothing extra.
 """

@@ -62,7 +62,7 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
                 await services.rollback(context, name, version)
                 return {"Warnings": []}
             draft, warnings = _translate(requests, context.principal, name, body, version)
-            await services.update(context, name, draft, version, skip_same=True)
+            await services.update(context, name, draft, version)
         except StaleVersion:
             raise lookup.stale_version() from None
         return {"Warnings": warnings}

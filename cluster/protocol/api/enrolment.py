@@ -13,7 +13,7 @@ FORMAT_HEADER: Final = "x-strongroom-format"
 Store formats are numbered. A missing header means format 1.
 """
 ETCD_HEADER: Final = "x-strongroom-etcd"
-"""The HTTP header with a joining manager's etcd version. Older managers do not send it."""
+"""The HTTP header with a joining manager's etcd version."""
 
 
 class NodeJoinRequest(Body):

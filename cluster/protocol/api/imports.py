@@ -3,7 +3,7 @@
 A mark is a keyed digest, with which the sender can later check whether a stored value is still the
 same. Source: ADR 0028.
 
-All operations need store format 3. No response contains a mark.
+No response contains a mark.
 """
 
 from collections.abc import Sequence

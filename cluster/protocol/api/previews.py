@@ -1,7 +1,7 @@
 """API operations that preview a change to a node, secret or service without making it.
 
-Each preview has its own URL path. A query parameter would be unsafe, because a manager of an older
-release would ignore the parameter and make the change.
+Each preview has its own URL path. A query parameter would be unsafe, because a manager that does
+not know the parameter would ignore it and make the change.
 """
 
 from collections.abc import Mapping, Sequence

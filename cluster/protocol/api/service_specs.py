@@ -2,9 +2,6 @@
 
 To change a service, a client reads the spec, edits it and sends it back. So each field of
 `ServiceSpec` is also a field of `ServiceDraft`.
-
-The client might send the spec to a manager of an older release, which refuses unknown fields. So a
-response includes a recently added field only if that field is set.
 """
 
 from collections.abc import Mapping, Sequence
@@ -192,7 +189,7 @@ ServiceSpec = TypedDict(
         "global": bool,
         "uid": int,
         "gid": int,
-        "account": NotRequired[str],
+        "account": NotRequired[str],  # a manager of 0.9.0 omits it if it is empty
         "labels": dict[str, str],
         "on_change": OnChange | None,
         "update": UpdatePolicy,

@@ -259,9 +259,9 @@ def inspect_service(name: str) -> Service:
 def update_service(name: str, *, body: ServiceUpdate, skip_same: bool = False) -> ServiceChanged:
     """Replace a service's spec.
 
-    The replaced spec is stored for a rollback. If `skip_same` is true and the new spec equals the
-    current spec, apart from an order without meaning, no rollout starts, and the response has
-    `unchanged` set.
+    The replaced spec is stored for a rollback. If the new spec equals the current spec, apart from
+    an order without meaning, nothing is stored, no rollout starts, and the response has `unchanged`
+    set. `skip_same` has no effect, except that a manager of 0.9.0 does this only if it is true.
     """
 
 

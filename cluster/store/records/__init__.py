@@ -6,9 +6,8 @@ reaches the storage engine. Its generation (a write counter) is in the header of
 Keys, passwords and secret values have the type `SecretBytes`, so logging a record does not reveal
 them.
 
-A new field needs a default, so that older records still decode. A new field also needs a new store
-format, because older managers would drop the field. The note "Added in store format 3" means that a
-field is written only once the store has format 3 or later (see `codec`).
+A new field needs a default, so that older records still decode. It also needs a store format that
+no release has yet, because a manager that does not know the field would drop it (see `codec`).
 
 Times are Unix timestamps in seconds (float).
 """

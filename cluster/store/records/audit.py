@@ -70,24 +70,22 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     rotation's own id if a schedule started it.
     """
     node: str = ""
-    """The name of the receiving node, if this entry records a delivery. Added in store format 3."""
+    """The name of the receiving node, if this entry records a delivery."""
     delivered: tuple[str, ...] = ()
     """The secrets and configs sent to a node, if this entry records a delivery.
 
-    Each item is `secret/NAME` or `config/NAME`. `detail` lists their ids in the same order.
-
-    `delivered` and `node` are written only from store format 3 on. An older release would drop
-    these unknown fields, and so compute a wrong digest for the audit record.
+    Each item is `secret/NAME` or `config/NAME`. `detail` lists their ids in the same order. An
+    entry from before store format 3 has only the ids, and no `node`.
     """
     address: str = ""
-    """The IP address of the request's connection. Added in store format 8.
+    """The IP address of the request's connection.
 
     Empty for the admin socket, and for what a manager does by itself.
     """
     changes: tuple[AuditChange, ...] = ()
-    """What the action changed. Added in store format 8; `audit_limits` may shorten the list."""
+    """What the action changed; `audit_limits` may shorten the list."""
     reason: str = ""
-    """Why the request was refused, and with which token. Added in store format 8."""
+    """Why the request was refused, and with which token."""
     writes: tuple[tuple[bytes, int], ...] = ()
     """The engine key and generation (write counter) of each record that the action changed.
 

@@ -134,8 +134,7 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The cluster's unlock keys.
 
-    Old releases did not store this list, so it starts empty in an upgraded cluster. After
-    `strongroom upgrade finish`, a manager adds its own unlock key.
+    Store format 1 had no such list. If it is empty, a manager adds its own unlock key.
     """
     previous_incarnation: str = ""
     """The store's incarnation before the last restore, migration or quorum recovery.
@@ -161,19 +160,15 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Whether nobody has lost access since the last root key rotation began.
 
     Starting a rotation sets the field. Removing a key, an operator or a manager clears it, because
-    whoever lost access might know the root key. Added in store format 3.
+    whoever lost access might know the root key.
     """
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
-    """The unlock keys that are disabled after a restore, until an operator admits them.
-
-    Added in store format 3.
-    """
+    """The unlock keys that are disabled after a restore, until an operator admits them."""
     former_authorities: tuple[FormerAuthorities, ...] = ()
     longer_certificates_end_at: float = 0.0
     """When the last service certificate with an earlier, longer lifetime expires.
 
     This is set when `service_ttl_s` is reduced, because existing certificates are not shortened.
-    Added in store format 6.
     """
 
     @property
@@ -244,7 +239,7 @@ class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     waiting: bool = False
     """Whether this recovery key is disabled after a restore, until an operator admits it.
 
-    New backups are not encrypted for a disabled key. Added in store format 3.
+    New backups are not encrypted for a disabled key.
     """
 
 
@@ -308,7 +303,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     port: int = 0
     """The loopback port to which the provider redirects the browser; 0 for any port."""
     created_by: str = ""
-    """The operator who configured the identity provider. Added in store format 3."""
+    """The operator who configured the identity provider."""
     required_groups: tuple[str, ...] = ()
     """If set, only members of these groups or of the admin group may sign on."""
     required_domains: tuple[str, ...] = ()
@@ -328,7 +323,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     client_secret_in_form: bool = False
     """Whether to always send the OAuth client secret in the request body, not in a header.
 
-    OAuth calls this method `client_secret_post`. Added in store format 4.
+    OAuth calls this method `client_secret_post`.
     """
 
     @property
@@ -414,9 +409,6 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     root_key_share: RootKeyShare | None = None
     """The manager's progress in getting a new root key; None unless that key is being rotated."""
     source_key_id: str = ""
-    """The id of the unlock key with which the manager unlocks itself automatically, if any.
-
-    Added in store format 3.
-    """
+    """The id of the unlock key with which the manager unlocks itself automatically, if any."""
     created_by: str = ""
-    """The operator who created the manager's join token. Added in store format 3."""
+    """The operator who created the manager's join token."""

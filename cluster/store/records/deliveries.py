@@ -371,7 +371,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """How many seconds the rollout waits for a task to apply the change.
 
     None means that each service's own timeout applies. The field is ignored if `policy` is set,
-    because a policy includes a timeout. Added in store format 5.
+    because a policy includes a timeout.
     """
 
 

@@ -7,10 +7,7 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 
 
 class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The settings for sign-on with an LDAP directory, as part of a `SignOnRecord`.
-
-    Added in store format 3.
-    """
+    """The settings for sign-on with an LDAP directory, as part of a `SignOnRecord`."""
 
     urls: tuple[str, ...]
     preset: str
@@ -29,19 +26,12 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     full_schema: bool = False
     """Whether LDAP searches also support POSIX and 389 Directory Server accounts.
 
-    If true, a person's primary group and `memberUid` memberships count too. Added in store format
-    4.
+    If true, a person's primary group and `memberUid` memberships count too.
     """
     person_filter: str = ""
-    """The LDAP filter that selects people; empty to use the object classes of `preset`.
-
-    Added in store format 4.
-    """
+    """The LDAP filter that selects people; empty to use the object classes of `preset`."""
     id_attribute: str = ""
-    """The LDAP attribute with a person's permanent id; empty to use the default of `preset`.
-
-    Added in store format 4.
-    """
+    """The LDAP attribute with a person's permanent id; empty to use the default of `preset`."""
     failure: str = ""
     """The error message if the last account check could not query LDAP; otherwise empty.
 
@@ -63,7 +53,6 @@ class FailedLoginsRecord(Record, frozen=True, kw_only=True):
     """The times of recent login attempts that have not succeeded.
 
     Client addresses and LDAP accounts have separate records. `sign_on.ldap.failures` builds the id.
-    Added in store format 3.
     """
 
     kind = Kind.FAILED_LOGINS

@@ -167,7 +167,6 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """A digest with which a repeated import can check whether the value has changed.
 
     The digest is stored only while the version is primary, so that it never outlives the value.
-    Added in store format 3.
     """
 
 
@@ -246,7 +245,7 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     The hook found these passwords at the last revocation. A description never contains a password.
     """
     confined_to: tuple[str, ...] = ()
-    """The constraints that a node must satisfy to get this secret. Added in store format 3."""
+    """The constraints that a node must satisfy to get this secret."""
     owner_decides: bool = False
     """Whether only the services of the secret's owners can delay or stop its rotation.
 

@@ -240,21 +240,15 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     """Why the volume lacks files, or why a container was not notified of new files."""
     images: dict[str, tuple[str, ...]] = {}
-    """The digests of each container's image, as far as the node reported them.
-
-    Added in store format 3.
-    """
+    """The digests of each container's image, as far as the node reported them."""
     is_fixed: bool | None = None
     """True if the volume's containers never get new secret values while they run.
 
     This happens if a wrapper program reads the files once, at startup, and nothing restarts the
-    container after a change. None if unknown. Added in store format 5.
+    container after a change. None if unknown.
     """
     restarts_at_renewal: bool = False
-    """Whether each renewal of the service's certificate restarts running containers.
-
-    Added in store format 6.
-    """
+    """Whether each renewal of the service's certificate restarts running containers."""
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -290,11 +284,10 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The running programs that will not see a rotated value, keyed by program name.
 
     They have their secrets in environment variables, and nothing restarts them. Each value lists
-    the exceptions: the service's files that are not in the program's environment. Added in store
-    format 5.
+    the exceptions: the service's files that are not in the program's environment.
     """
     certificate_invalid: bool = False
-    """Whether the task's certificate is not valid by its node's clock. Added in store format 7."""
+    """Whether the task's certificate is not valid by its node's clock."""
 
 
 class EndedState(StrEnum):
@@ -313,8 +306,7 @@ class FormerTaskState(StrEnum):
     """Whether a node still needs the files of a task that ended while the node was down.
 
     Each value is the end of a sentence in `EndedTask.reason`. For example, "node n1 is down" means
-    `ABSENT`. These sentences are stored, so the values must never change. There is no separate
-    field for the state, because older releases would drop it (ADR 0030).
+    `ABSENT`. These sentences are stored, so the values must never change. Source: ADR 0030.
     """
 
     ABSENT = "is down"

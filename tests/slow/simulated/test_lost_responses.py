@@ -99,8 +99,8 @@ def test_operator_whose_renewal_fails_in_every_step_can_work_and_renew(cluster, 
 
 
 @pytest.fixture
-def released_client(cluster, monkeypatch):
-    """Once the cluster runs, make the client renew as 0.8.0 does, which confirms nothing."""
+def unconfirming_client(cluster, monkeypatch):
+    """Once the cluster runs, make the client renew with the API's default: no confirmation."""
     renew = operators.renew_own_certificate
     monkeypatch.setattr(
         enrolment.operators, "renew_own_certificate", lambda body, **_: renew(body=body)
@@ -108,7 +108,7 @@ def released_client(cluster, monkeypatch):
 
 
 @pytest.mark.control("T-223", without="cluster/control/operations/operators.py::Operators.confirm")
-@pytest.mark.usefixtures("released_client")
+@pytest.mark.usefixtures("unconfirming_client")
 def test_lost_renewals_would_lock_an_operator_out_without_the_confirmation(cluster, admin):
     begin_rotation(admin, cluster)
     for _ in (1, 2, 3):
@@ -120,8 +120,8 @@ def test_lost_renewals_would_lock_an_operator_out_without_the_confirmation(clust
     assert admin.shell.run("secret", "ls", "--context", "ben").code != 0
 
 
-@pytest.mark.usefixtures("released_client")
-def test_released_client_counts_without_a_confirmation(cluster, admin):
+@pytest.mark.usefixtures("unconfirming_client")
+def test_unconfirming_client_counts_without_a_confirmation(cluster, admin):
     begin_rotation(admin, cluster)
     find_step(admin)
     admin.run_ok("secret ls --context ben")

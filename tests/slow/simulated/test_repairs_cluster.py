@@ -10,7 +10,6 @@ from cryptography import x509
 from strongroom.cluster.features.backup_schedule.schedule import POLL_S, RETRY_S
 from strongroom.cluster.pki import ca
 from strongroom.cluster.protocol.finding_codes import Code
-from strongroom.cluster.seal import keyring
 from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.processes import InProcessCommandLine
@@ -115,14 +114,6 @@ def test_suggested_fix_for_an_expiring_root_ca_gives_the_node_a_new_root_ca(monk
     end = min(certificate.not_valid_after_utc for certificate in trusted)
     assert end > cluster.members.clock.now() + timedelta(days=1_000)
     assert_delivers(cluster, admin)
-
-
-def test_finishing_an_upgrade_as_status_suggests_enables_newer_features(monkeypatch, request):
-    monkeypatch.setattr(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
-    admin = request.getfixturevalue("admin")
-    admin.run_failing(1, line := "secret update db --owner-decides")
-    Advice(admin.shell, Code.UPGRADE_UNFINISHED).follow()
-    admin.run_ok(line)
 
 
 def test_backup_suggested_after_adding_an_unlock_key_opens_with_that_key(admin, tmp_path):

@@ -115,9 +115,19 @@ async def test_putting_back_an_inspected_service_spec_changes_nothing(
     draft = {"name": "red", "on_change": {"signal": "HUP"}, "health": {"process": True}}
     await lab.request("POST", "/v1/services", {**draft, **how_many})
     shown = (await lab.request("GET", "/v1/services/red")).body["spec"]
-    response = await lab.request("PUT", "/v1/services/red?skip_same=true", {"spec": shown})
+    response = await lab.request("PUT", "/v1/services/red", {"spec": shown})
     assert response.status == 200
     assert response.body["unchanged"] is True
+
+
+@pytest.mark.parametrize("query", ["", "?skip_same=false", "?skip_same=true"])
+async def test_rollback_after_a_repeated_put_undoes_the_change(lab: ApiLab, query: str) -> None:
+    await lab.request("POST", "/v1/services", {"name": "red", "replicas": 1})
+    for _ in range(2):
+        body = {"spec": {"name": "red", "replicas": 2}}
+        assert (await lab.request("PUT", f"/v1/services/red{query}", body)).status == 200
+    assert (await lab.request("POST", "/v1/services/red/rollback")).status == 200
+    assert (await lab.request("GET", "/v1/services/red")).body["spec"]["replicas"] == 1
 
 
 @pytest.mark.parametrize(

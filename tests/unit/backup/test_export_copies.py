@@ -4,21 +4,16 @@ missing.
 
 import os
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from strongroom.cluster.backup.audit_exports import list_exports
-from strongroom.cluster.backup.file import PartType, read_parts
 from strongroom.cluster.backup.reading import read_cover
-from strongroom.cluster.manager.storage import new_cluster
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
-from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.unit.backup.lab import ADA, BackupLab, verify_backup
 from tests.unit.cli.canned import Canned, admin_manager
 
@@ -91,23 +86,3 @@ async def test_only_managers_can_fetch_audit_exports(lab: BackupLab) -> None:
     assert b"".join([part async for part in parts]) == export.read_bytes()
     with pytest.raises(PermissionDenied):
         await lab.exports.read_for(ADA, export.name)
-
-
-async def test_backup_omits_exported_audit_logs_if_the_store_has_format_version_2(
-    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Older releases, which know only version 2 of the store format, would mistake an exported
-    audit log in a backup for a damaged audit record.
-    """
-    monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_2))
-    directory = lab.directory / "format-2"
-    directory.mkdir()
-    async with initialise_cluster(directory, lab.founded.clock, 1) as founded:
-        old = BackupLab(founded, directory)
-        await old.trim_audit()
-        path = await old.create()
-    with path.open("rb") as file:
-        assert PartType.EXPORT not in {part.type for part in read_parts(file.read)}
-    head = read_cover(path).head
-    assert head.exported == 0, "so the command warns"
-    assert head.trimmed == 1, "so the command warns"

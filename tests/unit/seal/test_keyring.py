@@ -215,10 +215,6 @@ def test_keyring_with_invalid_epochs_raises_invariant_violation(
         Keyring(ROOT_KEY, keys, current)
 
 
-def test_constants_of_released_store_formats_keep_their_values() -> None:
-    assert [getattr(keyring_module, f"FORMAT_{number}") for number in (2, 3, 4, 5)] == [2, 3, 4, 5]
-
-
 @pytest.mark.parametrize("store_format", [FIRST_FORMAT - 1, NEWEST_FORMAT + 1])
 def test_keyring_of_unknown_format_raises_invariant_violation(
     keyring: Keyring, store_format: int

@@ -9,7 +9,6 @@ import pytest
 
 from strongroom.cluster.engine.interface import MAX_TRANSACTION_BYTES
 from strongroom.cluster.protocol.errors import AuditChainBroken, TransactionTooLarge
-from strongroom.cluster.seal.keyring import FORMAT_7, FORMAT_8
 from strongroom.cluster.store import audit_limits
 from strongroom.cluster.store.audit_chain import ChainHead, read_chain
 from strongroom.cluster.store.audit_limits import MAX_CHANGE_BYTES, cut_changes
@@ -37,8 +36,8 @@ def build_padding(setting: str, count: int) -> list[AuditChange]:
 
 
 @pytest.fixture
-async def store(request, tmp_path: Path, seed: int) -> AsyncIterator[SealedStore]:
-    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_8)) as stores:
+async def store(tmp_path: Path, seed: int) -> AsyncIterator[SealedStore]:
+    async with open_sqlite_store(tmp_path, seed) as stores:
         yield await stores.open("m1")
 
 
@@ -48,13 +47,10 @@ async def read_records(store: SealedStore) -> list:
     return [r for name in streams async for r in read_chain(store.engine, store.keyring, name)]
 
 
-@pytest.mark.parametrize(
-    ("store", "expected"), [(FORMAT_7, BARE), (FORMAT_8, describe(*GRAVE))], indirect=["store"]
-)
-async def test_address_and_changes_are_stored_only_from_format_8_on(store, expected) -> None:
+async def test_address_and_changes_are_stored(store) -> None:
     await store.commit(Write((), (describe(*GRAVE),)))
     (record,) = await read_records(store)
-    assert record.entries == (expected,)
+    assert record.entries == (describe(*GRAVE),)
 
 
 @pytest.mark.parametrize("forged", [{"address": "192.0.2.2"}, {"changes": GRAVE[1:]}], ids=str)

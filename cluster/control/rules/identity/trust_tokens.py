@@ -8,8 +8,8 @@ TRUST_PREFIX: Final = "trust/"
 """The name prefix that distinguishes a stored trust token from a join token.
 
 Both use the same record type. In a join token, the `name` field says which machine may join. In a
-trust token, the field is `trust/<node id>`. No node can have that name, so even an older manager
-cannot accept a trust token for a join. See `node_trust`.
+trust token, the field is `trust/<node id>`. No node can have that name, so a trust token is never
+accepted for a join. See `node_trust`.
 """
 
 

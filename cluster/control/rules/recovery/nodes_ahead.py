@@ -5,8 +5,7 @@ stores the evidence as a *report* (`Ahead`). The node must then wait until an ad
 `admission`). Meanwhile the node is simply treated as down, so a lying node cannot stall the
 cluster.
 
-Reports are stored as `NameRecord`s, because that record type exists in every store format. The
-format may be old, since reverting to a snapshot is a way to undo an upgrade. Source: ADR 0034.
+Reports are stored as `NameRecord`s. Source: ADR 0034.
 """
 
 from enum import StrEnum

@@ -110,7 +110,7 @@ def _restore_version(
         request_id=request_id,
     )
     if last_good.find_protected(view, secret.record):
-        back = with_overdue_postponed(view, back)
+        back = with_overdue_postponed(back)
     back = with_primary_replaced(view, secret.record, back, rollout.id)
     # Here and not by `duties.sweep`: the failed version must not be issued any more.
     retired = retire_unneeded(view, back, now_s)

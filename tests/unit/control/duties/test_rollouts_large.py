@@ -1,7 +1,5 @@
 """Tests large rollouts, which store each step as a separate small record."""
 
-import dataclasses
-
 import pytest
 from msgspec.structs import replace
 
@@ -10,7 +8,6 @@ from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.rollouts.windows import COLLECT_S
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import IntegrityError, StaleVersion
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store import batch, rollout_journal
 from strongroom.cluster.store.indexes import nodes_moved
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
@@ -225,24 +222,6 @@ async def test_polling_a_rollout_can_return_only_the_changes_since_the_last_poll
     assert again["step"] == whole["step"] + 1
     assert len(again["targets"]) == COUNT
     assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
-
-
-async def test_rollout_progress_is_stored_incrementally_only_after_upgrading_to_store_format_3(
-    tmp_path, seed
-):
-    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        fleet = await LargeFleet(lab).begin()
-        await fleet.complete_group()
-        assert len(lab.view.rollout_steps) == 0
-        assert fleet.list_assigned_versions().count(2) == 2 * GROUP
-        await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=FORMAT_3))
-        await fleet.complete_group()
-        assert len(lab.view.rollout_steps) == 1
-        assert fleet.list_assigned_versions().count(2) == 3 * GROUP
-        await fleet.finish()
-        assert fleet.record.state is RolloutState.FINISHED
 
 
 @pytest.mark.threat("T-177")

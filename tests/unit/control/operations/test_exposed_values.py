@@ -1,8 +1,5 @@
 """A value that an evicted node had stays marked as exposed, even if it is stored again."""
 
-from collections.abc import AsyncIterator
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,10 +12,10 @@ from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import RotationSchedule
-from tests.harness.components.stores import StoreFixture, open_sqlite_store
+from strongroom.cluster.store.steps import Remove, Write
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
@@ -26,16 +23,6 @@ from tests.unit.dispatcher.lab import DispatchLab
 NODE = "node-of-red"
 STOLEN = b"stolen"
 MARK = f"must be rotated: node {NODE} was evicted"
-both_formats = pytest.mark.parametrize("stores", [FORMAT_2, FORMAT_3], indirect=True)
-format_2 = pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-
-
-@pytest.fixture
-async def stores(
-    request: pytest.FixtureRequest, tmp_path: Path, seed: int
-) -> AsyncIterator[StoreFixture]:
-    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as lab:
-        yield lab
 
 
 @pytest.fixture
@@ -85,7 +72,6 @@ async def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
     return shown["live"], [row["secret"] for row in shown["eviction"]]
 
 
-@both_formats
 @pytest.mark.threat("T-111")
 @pytest.mark.parametrize("value", [STOLEN, STOLEN + b"\n", STOLEN + b"\r\n"])
 async def test_secret_stays_flagged_as_compromised_if_a_rotation_reuses_the_leaked_value(
@@ -102,7 +88,6 @@ async def test_secret_stays_flagged_as_compromised_if_a_rotation_reuses_the_leak
     assert (await evict(lab))["must_rotate"] == 1
 
 
-@both_formats
 @pytest.mark.parametrize("value", [b"Stolen", STOLEN + b" ", b"\n" + STOLEN])
 async def test_rotating_to_a_different_value_clears_the_warning_about_a_compromised_secret(
     lab: DispatchLab, value: bytes
@@ -127,19 +112,16 @@ async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_i
     assert await get_live_exposure(other) == (1, ["db"])
 
 
-@format_2
-async def test_reuse_of_a_value_that_leaked_before_a_cluster_upgrade_is_detected(
+async def test_reuse_of_a_value_that_an_early_release_marked_without_a_digest_is_detected(
     lab: DispatchLab,
 ):
     await evict(lab)
     await rotate(lab, b"fresh")
-    assert not lab.view.exposed_values.values()
-    await lab.store.replace_keyring(replace(lab.store.keyring, format=FORMAT_3), ())
+    await lab.store.commit(Write(tuple(map(Remove, lab.view.exposed_values.values()))))
     assert await prune(lab) == [1]
     assert (await rotate(lab, STOLEN))["must_rotate"] == MARK
 
 
-@both_formats
 async def test_secret_version_that_repeats_a_leaked_value_counts_as_compromised(
     lab: DispatchLab,
 ):

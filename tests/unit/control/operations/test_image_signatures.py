@@ -25,12 +25,10 @@ from strongroom.cluster.protocol.errors import (
     NotFound,
     PermissionDenied,
 )
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.signing import ImageSignatureRecord
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.clients.signing import SshSigner, make_digest
-from tests.harness.components.stores import open_sqlite_store
-from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, build_service_draft
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 
 
@@ -260,17 +258,3 @@ async def test_numbers_of_signing_keys_and_signatures_are_limited(lab, signing, 
     with pytest.raises(Conflict, match="image withdraw"):
         await signing.sign("rita", NEW)
     await signing.sign("sam", NEW)
-
-
-async def test_signing_keys_and_policies_are_refused_until_a_cluster_upgrade_is_finished(
-    tmp_path, seed
-):
-    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        signing = SigningLab(lab, tmp_path)
-        await signing.create_team("release")
-        with pytest.raises(Conflict, match="upgrade finish"):
-            await signing.add_signer("rita")
-        with pytest.raises(Conflict, match="upgrade finish"):
-            await signing.require("service", "db", "release")

@@ -17,12 +17,11 @@ from strongroom.cluster.protocol.api.enrolment import EnrolRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.rights import LeftoverChoice
 from strongroom.cluster.protocol.api.tokens import TokenDraft
-from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import build_node_record, open_sqlite_store
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_operator
+from tests.harness.components.stores import build_node_record
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_operator
 
 BOB = build_operator("bob", Role.ADMIN)
 
@@ -134,27 +133,23 @@ async def test_audit_log_is_used_to_find_who_created_an_account_with_no_recorded
     assert set(list_leftovers(lab)) == {"operator/first", "operator/second"}
 
 
-async def test_removing_an_admin_lists_what_they_created_even_in_an_old_store_format(
-    tmp_path, seed
+async def test_removing_an_admin_lists_operators_that_an_early_release_stored_without_a_creator(
+    lab,
 ):
-    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        await add_admin(lab, "earlier", await add_admin(lab, "bob"))
-        for token in lab.view.join_tokens.values():
-            await lab.tokens.remove(lab.context(), token.record.id)
-        await add_admin(lab, "recent", BOB)
-        now_s = lab.clock.now_s()
-        await lab.write(OperatorRecord(id="unaudited", role=OperatorRole.ADMIN, created_at=now_s))
-        token = await lab.tokens.create(lab.context(BOB), TokenDraft(role="worker", ttl_s=86400))
-        removed = await lab.operators.remove(lab.context(), "bob")
-        assert removed.body["unknown_origin"] == ["unaudited"]
-        assert "operator/earlier" in {row["id"] for row in removed.body["leftovers"]}
-        assert set(list_leftovers(lab)) == {"operator/recent", f"token/{token.body['id']}"}
-        with pytest.raises(ClusterError, match="upgrade finish"):
-            await Leftovers(lab.requests).accept(
-                lab.context(), LeftoverChoice(operator="bob", ids=[])
-            )
+    await add_admin(lab, "earlier", await add_admin(lab, "bob"))
+    for token in lab.view.join_tokens.values():
+        await lab.tokens.remove(lab.context(), token.record.id)
+    await add_admin(lab, "recent", BOB)
+    for name in ("earlier", "recent"):
+        await lab.write(msgspec.structs.replace(lab.view.operators[name].record, created_by=""))
+    now_s = lab.clock.now_s()
+    await lab.write(OperatorRecord(id="unaudited", role=OperatorRole.ADMIN, created_at=now_s))
+    token = await lab.tokens.create(lab.context(BOB), TokenDraft(role="worker", ttl_s=86400))
+    removed = await lab.operators.remove(lab.context(), "bob")
+    assert removed.body["unknown_origin"] == ["unaudited"]
+    expected = {"operator/earlier", "operator/recent", f"token/{token.body['id']}"}
+    assert {row["id"] for row in removed.body["leftovers"]} == expected
+    assert set(list_leftovers(lab)) == expected
 
 
 async def test_removing_an_admin_lists_their_tokens_for_replacing_a_node_key(lab):

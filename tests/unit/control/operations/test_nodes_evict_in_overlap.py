@@ -2,9 +2,7 @@
 valid for a while.
 """
 
-from collections.abc import AsyncIterator
 from operator import itemgetter
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,11 +12,9 @@ from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
-from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.stores import open_sqlite_store
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
     add_task,
@@ -30,24 +26,19 @@ from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab
 
-both_formats = pytest.mark.parametrize("rotating", [FORMAT_2, FORMAT_3], indirect=True)
-
 
 @pytest.fixture
-async def rotating(
-    tmp_path: Path, seed: int, request: pytest.FixtureRequest
-) -> AsyncIterator[RotationLab]:
+async def rotating(stores: StoreFixture) -> RotationLab:
     """A test cluster whose node `n1` has received version 1 of the secret `db`. The secret has a
     rotation hook, and a replaced version stays valid for one hour.
     """
-    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
-        lab = DispatchLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        rotating = RotationLab(lab)
-        await rotating.initialise()
-        await lab.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S, keep=0))
-        await deliver(lab, rotating.node_id)
-        yield rotating
+    lab = DispatchLab(stores, await stores.open("m1"))
+    await lab.initialise()
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await lab.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S, keep=0))
+    await deliver(lab, rotating.node_id)
+    return rotating
 
 
 async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> dict[str, Any]:
@@ -67,7 +58,6 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
     return row
 
 
-@both_formats
 @pytest.mark.parametrize("moves", [0, 2, 3, 6])
 async def test_eviction_revokes_every_password_that_the_node_had(rotating: RotationLab, moves: int):
     """A node is evicted because it is compromised, so its passwords must stop working without the
@@ -83,7 +73,6 @@ async def test_eviction_revokes_every_password_that_the_node_had(rotating: Rotat
     assert rotating.value() not in stolen
 
 
-@both_formats
 async def test_eviction_reports_a_rotation_as_unfinished_if_the_old_password_cannot_be_revoked(
     rotating: RotationLab,
 ):
@@ -162,14 +151,6 @@ async def test_eviction_assumes_that_untracked_passwords_leaked_only_in_a_restor
     assert (await evict(rotating))["outcome"] == outcome
 
 
-@pytest.mark.parametrize("rotating", [FORMAT_2], indirect=True)
-async def test_rotation_overlap_option_is_refused_until_a_cluster_upgrade_is_finished(
-    rotating: RotationLab,
-):
-    with pytest.raises(Conflict, match="upgrade finish"):
-        await rotating.start(overlap_s=0.0)
-
-
 @pytest.mark.parametrize("hook", ["", "other", None])
 async def test_eviction_warns_if_the_hook_needed_to_revoke_a_password_was_removed_or_replaced(
     rotating: RotationLab, hook: str | None
@@ -199,7 +180,6 @@ async def test_eviction_warns_if_the_hook_needed_to_revoke_a_password_was_remove
     assert newest["revocation_owed"] is True
 
 
-@both_formats
 async def test_stolen_password_is_revoked_although_no_task_has_the_new_one(rotating: RotationLab):
     await rotating.control.set_node_state(await add_task(rotating), NodeState.DOWN)
     await rotate_without_node(rotating)

@@ -202,7 +202,7 @@ async def test_join_token_can_reserve_new_nodes_for_services_with_a_given_label(
         await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
-async def test_placement_restrictions_are_refused_if_invalid_or_the_store_format_is_too_old(lab):
+async def test_invalid_placement_restrictions_are_refused(lab):
     for wrong in ("team", "=blue", "team=a b", "team==blue"):
         with pytest.raises(InvalidRequest):
             await reserve(lab, "prod", wrong)
@@ -210,15 +210,6 @@ async def test_placement_restrictions_are_refused_if_invalid_or_the_store_format
         await confine(lab, "db", "env=prod")
     with pytest.raises(Conflict, match="is not reserved for team=blue"):
         await reserve(lab, "prod", remove=("team=blue",))
-    lab.view.format = 2
-    for attempt in (
-        lambda: reserve(lab, "prod", "team=blue"),
-        lambda: confine(lab, "db", PROD),
-        lambda: lab.create_token(reserved_for=["team=blue"]),
-        lambda: lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD]),
-    ):
-        with pytest.raises(Conflict, match="upgrade finish"):
-            await attempt()
 
 
 async def test_status_suggests_separate_nodes_when_services_of_two_teams_share_a_node(lab):

@@ -1,8 +1,5 @@
 """Tests services that run as an existing Unix account, and the uid range for all other services."""
 
-from collections.abc import AsyncIterator
-from pathlib import Path
-
 import pytest
 
 from strongroom.cluster.api.bodies import convert_body
@@ -10,24 +7,11 @@ from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.services import ServiceIdsChange
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
-from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMAT
-from strongroom.cluster.store.records.codec import INTRODUCED
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Replace
-from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab
 
 RED = {"team": "red"}
-as_first_release = pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-
-
-@pytest.fixture
-async def stores(
-    tmp_path: Path, seed: int, request: pytest.FixtureRequest
-) -> AsyncIterator[StoreFixture]:
-    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
-        yield lab
 
 
 def build_web_draft(**fields: object) -> ServiceDraft:
@@ -123,29 +107,3 @@ async def test_changing_the_uid_range_keeps_the_uids_of_existing_services(lab: C
         await lab.services.create(lab.context(), draft)
     with pytest.raises(Conflict, match=r"all ids from 70000-70001.*strongroom service ids"):
         await lab.services.create(lab.context(), others[2])
-
-
-@as_first_release
-async def test_unix_accounts_and_custom_uid_range_are_refused_until_cluster_upgrade_is_finished(
-    lab: ControlLab,
-):
-    await lab.services.create(lab.context(), build_web_draft())
-    assert get_spec(lab).uid in IdRange()
-    assert not get_spec(lab).own_ids
-    with pytest.raises(Conflict, match="strongroom upgrade finish"):
-        await lab.services.update(lab.context(), "web", build_web_draft(account="postgres"))
-    with pytest.raises(Conflict, match="strongroom upgrade finish"):
-        await lab.services.ids.change(lab.context(), ServiceIdsChange(first=70_000, last=80_000))
-
-
-@as_first_release
-async def test_newly_introduced_spec_field_is_refused_until_a_cluster_upgrade_is_finished(
-    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(INTRODUCED, FORMAT_2, {*INTRODUCED[FORMAT_2], "service.spec.logs"})
-    with pytest.raises(Conflict, match="the field `logs` needs the upgrade"):
-        await lab.services.create(lab.context(), build_web_draft(logs=True))
-    await lab.services.create(lab.context(), build_web_draft())
-    with pytest.raises(Conflict, match="the field `logs` needs the upgrade"):
-        await lab.services.update(lab.context(), "web", build_web_draft(logs=True))
-    assert not get_spec(lab).logs

@@ -1,13 +1,11 @@
 """Tests how the names of removed services stay reserved, and how uids and gids are assigned."""
 
 import asyncio
-from pathlib import Path
 
 import msgspec
 import pytest
 
 from strongroom.cluster.control.operations import services
-from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade, liveness_value
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.services.user_ids import findings
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, ReferenceDraft, ServiceDraft
@@ -18,9 +16,7 @@ from strongroom.cluster.protocol.errors import (
     NotFound,
     PermissionDenied,
 )
-from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.seal.keyring import FIRST_FORMAT
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import (
     NodeState,
@@ -28,12 +24,10 @@ from strongroom.cluster.store.records.members import (
     OperatorRole,
     name_id,
 )
-from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import (
     ADMIN,
     AUDITOR,
     DEPLOYER,
-    MANAGER,
     ControlLab,
     build_operator,
     build_service_draft,
@@ -166,37 +160,17 @@ async def test_service_names_per_operator_are_limited(
     await lab.services.create(lab.context(BEA), third)
 
 
-async def test_cluster_upgrade_protects_existing_service_names_from_reuse_by_other_teams(
-    tmp_path: Path, seed: int
+async def test_name_that_an_early_release_stored_without_its_taker_is_reserved_too(
+    lab: ControlLab,
 ) -> None:
-    async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        await add_blue_deployers(lab)
-        await lab.services.create(
-            lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None)
-        )
-        sign = liveness_value(ManagerId(MANAGER))
-        await stores.engine.campaign(f"{ALIVE_PREFIX}{MANAGER}", sign, 5.0)
-        await Upgrade(lab.requests).finish(lab.context())
-        await lab.services.remove(lab.context(BOB), "pay")
-        (kept,) = lab.services.names.list(BEA)["names"]
-        assert kept["taken_by"] == BOB.name
-        with pytest.raises(AlreadyExists):
-            await lab.services.create(
-                lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
-            )
-
-
-async def test_any_team_can_reuse_the_name_of_a_removed_service_in_the_oldest_store_format(
-    tmp_path: Path, seed: int
-):
-    async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        await add_blue_deployers(lab)
-        await create_and_remove_service(lab)
-        assert lab.view.names.get(name_id(Kind.SERVICE, "pay")) is None
+    await add_blue_deployers(lab)
+    await lab.services.create(lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None))
+    name = lab.view.names[name_id(Kind.SERVICE, "pay")].record
+    await lab.write(msgspec.structs.replace(name, taken_by=""))
+    await lab.services.remove(lab.context(BOB), "pay")
+    (kept,) = lab.services.names.list(BEA)["names"]
+    assert kept["taken_by"] == BOB.name
+    with pytest.raises(AlreadyExists):
         await lab.services.create(
             lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
         )
@@ -331,7 +305,7 @@ async def test_status_warns_of_a_service_whose_health_check_runs_under_an_out_of
     assert not list(findings(lab.view, DEPLOYER))
     (found,) = findings(lab.view, ADMIN)
     why = str(found["why"])
-    assert "0.1.0: web; run `strongroom service update web --uid " in why
+    assert ": web; run `strongroom service update web --uid " in why
     number = int(why.split("--uid ")[1].split(maxsplit=1)[0])
     draft = build_service_draft("web", uid=number, gid=number, health=check)
     await lab.services.update(lab.context(), "web", draft)
