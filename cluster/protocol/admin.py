@@ -9,6 +9,8 @@ class State(StrEnum):
     EMPTY = "empty"
     LOCKED = "locked"
     STARTING = "starting"
+    WAITING = "waiting"
+    """Upgraded and unlocked. Its etcd votes, but only the older managers serve."""
     SERVING = "serving"
     MIGRATING = "migrating"
     RECOVERING = "recovering"

@@ -17,7 +17,8 @@ A folder imports only the folders above it in this list. Each `__init__.py` expl
     placement   which node runs which service
     rights      labels, projects, and access that removed operators granted
     rollouts    bringing a change to the tasks
+    conversions what earlier releases stored
 
-Every folder may import `findings` (the problems that `strongroom status` lists) and `formats`
-(checks that the store's format supports a feature). `responses` converts records to API responses.
+Every folder may import `findings` (the problems that `strongroom status` lists). `responses`
+converts records to API responses.
 """

@@ -17,8 +17,7 @@ A manager normally verifies its records against the audit log at startup. That c
 log has the records' old names, and editing it would break its signatures. This module therefore
 verifies the records first. It then appends their new names to the audit log.
 
-The restored store always has the newest format. These changes need at least format 3, and no older
-manager will read the store. Source: docs/how-to/disasters.md#restore-after-a-theft.
+Source: docs/how-to/disasters.md#restore-after-a-theft.
 """
 
 from collections.abc import Generator, Iterator
@@ -34,7 +33,7 @@ from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.exposed_values import exposed_value_record
 from strongroom.cluster.control.operations.keys import FIRST, unlock_key_entry
-from strongroom.cluster.control.rules.rights import waiting_rights_format2
+from strongroom.cluster.control.rules.conversions import parked_rights
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.storage.new_cluster import new_authority_records
 from strongroom.cluster.protocol.errors import IntegrityError, InvalidRequest
@@ -87,9 +86,7 @@ class _Survey:
     """
     recorded: set[str] = field(default_factory=set)
     """The record ids of the secret values that the backup already lists as exposed."""
-    parked: waiting_rights_format2.ParkedKeys = field(
-        default_factory=waiting_rights_format2.ParkedKeys
-    )
+    parked: parked_rights.ParkedKeys = field(default_factory=parked_rights.ParkedKeys)
     count: int = 0
     """The number of records in the backup, including audit records. Used to report progress."""
 
@@ -119,10 +116,8 @@ class _Survey:
                 self.digests[record.id] = keyring.value_digest(record.value)
             case ExposedValueRecord():
                 self.recorded.add(record.id)
-            case NameRecord() if record.id == waiting_rights_format2.PARKED_KEYS_ID:
-                self.parked = waiting_rights_format2.decode_parked(
-                    record, waiting_rights_format2.ParkedKeys
-                )
+            case NameRecord() if record.id == parked_rights.PARKED_KEYS_ID:
+                self.parked = parked_rights.decode_parked(record, parked_rights.ParkedKeys)
             case _:
                 pass
 

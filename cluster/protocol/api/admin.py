@@ -103,6 +103,7 @@ class LocalStatus(TypedDict):
     unlocking: Unlocking
     not_unlocked_because: str
     cluster: NotRequired[ClusterSummary]
+    not_upgraded_because: NotRequired[str]
 
 
 class MemberCheck(TypedDict):

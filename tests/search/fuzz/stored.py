@@ -26,7 +26,7 @@ from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client import context_files
 from strongroom.cluster.client.context_files import Settings
 from strongroom.cluster.client.output import ExitCode
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import ParkedKeys, decode_parked
+from strongroom.cluster.control.rules.conversions.parked_rights import ParkedKeys, decode_parked
 from strongroom.cluster.features.hook_programs.manager import read_database_hook
 from strongroom.cluster.features.hook_programs.server import PORTS
 from strongroom.cluster.hook.directory import HookDirectory

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 import structlog
 
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import ParkedKeys
+from strongroom.cluster.control.rules.conversions.parked_rights import ParkedKeys
 from strongroom.cluster.logs import configure_logs
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes, SecretText

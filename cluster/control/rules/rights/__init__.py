@@ -13,5 +13,4 @@ guard against all three problems.
     right_changes           the text in an audit entry's `detail` for a change of rights
     leftovers               tokens, keys and other access that a removed operator created
     waiting_rights          rights that a restore suspends until an admin admits them
-    waiting_rights_format2  how suspended rights are stored in store format 2
 """

@@ -7,7 +7,6 @@ old password revoked. Each step is stored, so that another manager can continue.
     rotation              the state machine of one rotation; begin here
     queueing, schedules   when a rotation may start
     revocations           old versions that the other system may still accept
-    unlisted_revocations  pending revocations that older store formats could not record
     retention             when the value of an old version may be removed
     lockouts              programs that would keep using a revoked value
     reports               rotations and revocations as shown by `status` and the API

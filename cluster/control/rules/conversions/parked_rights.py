@@ -1,4 +1,10 @@
-"""Moves the suspended rights that store format 2 kept in name records into their fields. Pure."""
+"""Moves the suspended rights that store format 2 kept in name records into their fields. Pure.
+
+After a restore, team memberships and keys are suspended until an admin admits them. Format 2 had no
+fields for that, so the rights were *parked*: stored as JSON in the `owner` field of special
+`NameRecord`s. A team or key may have changed since, which makes its parked right obsolete. Such a
+right is dropped. Source: docs/reference/formats.md.
+"""
 
 from collections.abc import Iterator
 from typing import Final, TypeVar
@@ -44,8 +50,8 @@ class _ParkedTeam(msgspec.Struct, frozen=True):
 _Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
-def find_unparking(view: View) -> Iterator[tuple[Step, ...]]:
-    """Yield one transaction for each record with parked rights."""
+def find_changes(view: View) -> Iterator[tuple[Step, ...]]:
+    """Yield one change for each record with parked rights."""
     for stored in view.teams.intact():
         if (name := view.names.get_intact(_team_id(team := stored.record))) is not None:
             parked = _get_parked_team(view, team)
@@ -99,6 +105,5 @@ def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
 
 
 def _read(view: View, record_id: str, content: type[_Parked]) -> _Parked | None:
-    # A damaged record gives no right, and must not prevent the removal of an operator or a key.
     stored = view.names.get_intact(record_id)
     return None if stored is None else decode_parked(stored.record, content)

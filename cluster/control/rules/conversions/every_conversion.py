@@ -1,0 +1,33 @@
+"""The list of all conversions, in the order in which they run. Pure.
+
+The store's format does not tell whether a conversion has run. A manager can be killed after raising
+the format, and releases up to 0.9.0 raised it without converting anything. So every conversion runs
+at every start, and finds its work by looking at the records. It must therefore be quick when there
+is none, and must not yield a change again once that is stored. If the records cannot show whether
+the work is done, its last change stores a marker, as in `unlisted_revocations`.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from strongroom.cluster.control.rules.conversions import parked_rights, unlisted_revocations
+from strongroom.cluster.store.steps import Step
+from strongroom.cluster.store.view import View
+
+
+class Conversion(NamedTuple):
+    """One kind of old data, and how to convert it."""
+
+    outcome: str
+    """What the conversion achieves, for the audit log."""
+    find_changes: Callable[[View], Iterator[tuple[Step, ...]]]
+    """Yields the changes that are left.
+
+    The steps of one change are committed together, and no two changes touch the same record.
+    """
+
+
+CONVERSIONS: Final = (
+    Conversion("rights that wait since a restore are converted", parked_rights.find_changes),
+    Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
+)
