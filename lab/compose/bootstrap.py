@@ -370,7 +370,7 @@ def show_unlock_steps(cluster: Cluster, states: Mapping[str, str]) -> None:
     elif UNLOCK_KEY.exists() and not cluster.is_demo:
         retry = "The key in memory has not worked yet, and is tried again. For the reason, see:"
         advise(*lines, retry, f"  docker compose logs {' '.join(locked)}")
-    elif {"starting", "serving"} & set(states.values()):
+    elif {"starting", "waiting", "serving"} & set(states.values()):
         advise(*lines)
     else:
         lost = "Without the key, nothing opens this lab. To delete it and start over:"

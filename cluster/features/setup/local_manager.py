@@ -38,6 +38,7 @@ _NO_AUTOMATIC_RESTART: Final = rb"""# Written by `strongroom setup`: a restart l
 $nrconf{override_rc}{qr(^strongroom-manager\.service$)} = 0;
 """
 _BY_SYSTEMD: Final = frozenset({"tpm", "host-key", "credential"})
+_STARTED: Final = frozenset({State.SERVING, State.WAITING})
 
 
 def fetch_status(choices: Choices) -> admin.LocalStatus:
@@ -111,13 +112,13 @@ class LocalManager:
     def require_key(self) -> None:
         """Read the unlock key in advance, so that a missing key does not stop setup halfway.
 
-        If the manager is serving, it is asked to verify the key. In a dry run, this method does
+        If the manager is unlocked, it is asked to verify the key. In a dry run, this method does
         nothing.
         """
         if self._choices.dry_run:
             return
         self.key.get_text()
-        if self._is_up() and self._fetch_state() == State.SERVING:
+        if self._is_up() and self._fetch_state() in _STARTED:
             self._unlock()
 
     def restart_would_lock(self) -> bool:
@@ -127,7 +128,7 @@ class LocalManager:
         status = fetch_status(self._choices)
         if not status["unlocks_by_itself"]:
             return True
-        return status["state"] == State.SERVING and self._is_credential_outdated()
+        return status["state"] in _STARTED and self._is_credential_outdated()
 
     def write_settings(self) -> None:
         """Write the new settings to manager.toml."""
@@ -172,12 +173,12 @@ class LocalManager:
         except errors.AlreadyExists:
             if self._fetch_state() == State.EMPTY:  # otherwise by the request of a killed run
                 raise
-        self.wait_until_serving()
+        self.wait_until_started()
 
     def restore_cluster(self, restore: Restore) -> None:
         """Restore the cluster from a backup, and wait until it serves."""
         restore.run(self._socket, self._choices.engine, FIRST_OPERATOR, self.key.get_text())
-        self.wait_until_serving()
+        self.wait_until_started()
 
     def join_cluster(self, join_token: SecretBytes) -> None:
         """Join this manager to an existing cluster, or resume an interrupted join."""
@@ -198,11 +199,11 @@ class LocalManager:
                     "without --role and the unlock flags"
                 )
                 raise
-        self.wait_until_serving()
+        self.wait_until_started()
 
-    def wait_until_serving(self) -> None:
-        """Wait until the manager serves requests. Unlock the manager if necessary."""
-        machine.wait_until(self._is_serving, self._explain_state)
+    def wait_until_started(self) -> None:
+        """Unlock the manager if necessary, and wait until it serves or awaits others' upgrade."""
+        machine.wait_until(self._has_started, self._explain_state)
         self._require_chosen_engine()
 
     def _require_chosen_engine(self) -> None:
@@ -232,7 +233,7 @@ class LocalManager:
         durable.replace_and_erase(CREDENTIAL, f"{sealed}\n".encode())
         units.install(units.find_outdated(UNLOCK_FILES, self._record), self._record)
         units.start(units.MANAGER, self._record)
-        self.wait_until_serving()
+        self.wait_until_started()
 
     def renew_credential(self) -> None:
         """Replace systemd's stored copy of the unlock key, if that copy is outdated.
@@ -301,7 +302,7 @@ class LocalManager:
         # The first line means that the key was right; later ones wait for other managers.
         next(admin_socket.steps(self._socket, admin.unlock_manager(body=body)), None)
 
-    def _is_serving(self) -> bool:
+    def _has_started(self) -> bool:
         status = fetch_status(self._choices)
         reason = status["not_unlocked_because"]
         if reason and not self._is_credential_outdated():
@@ -311,7 +312,9 @@ class LocalManager:
             )
         if reason or (status["state"] == State.LOCKED and not status["unlocks_by_itself"]):
             self._unlock()
-        return status["ready"]
+        if obstacle := status.get("not_upgraded_because"):
+            raise errors.StorageFull(f"{obstacle}; then run setup again")
+        return status["ready"] or status["state"] == State.WAITING
 
     def _explain_state(self) -> str:
         status = fetch_status(self._choices)
