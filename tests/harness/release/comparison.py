@@ -16,7 +16,12 @@ _CLUSTER_SPECIFIC: Final = re.compile(
 _ASSIGNED_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310\d|65534)\d{5}\b')
 """Matches a uid or gid that the manager chose; the test scripts only set 2310x and 65534."""
 _PAGE: Final = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
-"""Matches a reference to the manual. Pages may move, which `test_moved_pages.py` checks."""
+"""Matches a reference to the manual., whose pages may move."""
+_HEADINGS: Final = re.compile(r"[A-Z][A-Z0-9 ]*  [A-Z0-9 ]+")
+_KEY: Final = re.compile(r"([a-z]\w*(?: \w+){0,3})(?::$|: |  )")
+"""Matches the key of `key: value`, or of a value that is aligned with spaces."""
+_SEVERITIES: Final = frozenset({"unhealthy", "weak", "advice"})
+"""The words that begin a finding of `status`. They look like keys, but begin sentences."""
 
 PROSE_FIELDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
 """The fields with human-readable text, whose wording may change between releases."""
@@ -59,6 +64,39 @@ def find_regressions(
             yield from find_regressions(value, now[number], free, f"{at}[{number}]")
     elif _mask_page_references(before) != _mask_page_references(now):
         yield f"{at} is {now!r} and was {before!r}"
+
+
+def find_layout_regressions(before: str, now: str) -> Iterator[str]:
+    """Yield a message for each table or group of keys in piped output that breaks a script.
+
+    Scripts take columns and lines by their position, so new columns and keys must come last.
+    """
+    present = _parse_layout(now)
+    for place, names in _parse_layout(before).items():
+        if present.get(place, [])[: len(names)] != names:
+            yield f"{place} has {present.get(place)} and had {names}"
+
+
+def _parse_layout(text: str) -> dict[str, list[str]]:
+    """Return the columns of each table and the keys of each group, by their place in `text`."""
+    layout: dict[str, list[str]] = {}
+    parents: list[str] = []
+    table_depth = None
+    for line in text.splitlines():
+        content = line.lstrip()
+        depth = (len(line) - len(content)) // 2
+        if content and table_depth is not None and depth >= table_depth:
+            continue  # a row
+        table_depth = None
+        place = "/".join(["", *parents[:depth]])
+        if _HEADINGS.fullmatch(content):
+            tables = sum(known.startswith(f"{place}/table ") for known in layout)
+            layout[f"{place}/table {tables + 1}"] = re.split(r"  +", content)
+            table_depth = depth
+        elif (key := _KEY.match(content)) and key[1] not in _SEVERITIES:
+            layout.setdefault(f"{place}/keys", []).append(key[1])
+            parents[depth:] = [key[1]]
+    return layout
 
 
 def _mask_page_references(value: object) -> object:

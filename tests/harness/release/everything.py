@@ -1,47 +1,33 @@
 """Collects the output of a cluster's read-only commands, to compare it across an upgrade."""
 
 import json
+from collections.abc import Sequence
 from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from tests.harness.clusters.running import wait_until
-from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, V8, Release, ReleaseCluster
+from tests.harness.release.releases import ReleaseCluster, ReleaseShell
 
-_QUERIES_1: Final = (
-    "secret ls", "secret inspect db-password", "secret where db-password", "secret rotation made",
-    "config ls", "config inspect app.toml",
-    "service ls", "service inspect web", "service inspect api", "service ps web", "service ps api",
-    "rollout ls", "token ls", "operator ls", "manager ls", "status", "audit query",
-    "node ls", "node inspect n1", "node exposure n1", "node exposure spare",
+QUERIES: Final = (
+    "secret ls", "secret inspect db-password", "secret inspect hooked", "secret inspect confined",
+    "secret inspect deploy-key", "secret inspect store-db-password",
+    "secret inspect linked-password", "secret inspect revoked", "secret inspect flat-password",
+    "secret where db-password", "secret where blue-db", "secret access blue-db",
+    "secret rotation made", "secret rotation hooked", "secret rotation revoked",
+    "config ls", "config inspect app.toml", "config inspect blue-conf",
+    "config inspect account.conf",
+    "service ls", "service ids", "service names", "service inspect web", "service inspect api",
+    "service inspect blue-web", "service inspect signed", "service inspect store",
+    "service inspect detaching", "service inspect linked", "service inspect absolute",
+    "service inspect flat", "service ps web", "service ps api", "service ps blue-web",
+    "service ps confined", "service ps account", "service ps linked", "service ps revoked",
+    "service ps absolute", "service ps flat", "rollout ls",
+    "team ls", "team inspect blue", "project ls", "image ls", "image policies",
+    "operator ls", "operator signing-key ls", "operator leftovers", "token ls",
+    "node ls", "node inspect n1", "node inspect reserved", "node exposure n1",
+    "node exposure spare", "manager ls", "key unlock ls", "backup key ls", "status", "audit query",
 )  # fmt: skip
-_QUERIES_2: Final = (
-    "secret ls", "secret inspect hooked", "secret rotation hooked", "secret where blue-db",
-    "config inspect blue-conf", "service inspect blue-web", "service ps blue-web", "service ids",
-    "service names", "team ls", "team inspect blue", "project ls", "operator ls", "token ls",
-    "key unlock ls", "backup key ls", "node exposure n1", "audit query",
-)  # fmt: skip
-_QUERIES_3: Final = (
-    "secret ls", "secret inspect confined", "secret inspect deploy-key", "secret access blue-db",
-    "service inspect signed", "service ps confined", "node inspect reserved", "project ls",
-    "image ls", "image policies", "operator signing-key ls", "operator leftovers", "token ls",
-    "audit query",
-)  # fmt: skip
-_QUERIES_4: Final = (
-    "secret ls", "secret inspect store-db-password", "config inspect account.conf",
-    "service inspect store", "service inspect detaching", "service ps account", "audit query",
-)  # fmt: skip
-_QUERIES_5: Final = (
-    "secret ls", "secret inspect linked-password", "config ls", "service inspect linked",
-    "service ps linked", "operator ls", "audit query",
-)  # fmt: skip
-_QUERIES_6: Final = ("secret inspect revoked", "secret rotation revoked", "service ps revoked")
-_QUERIES_7: Final = ("service inspect absolute", "service ps absolute")
-_QUERIES_8: Final = ("secret inspect flat-password", "service inspect flat", "service ps flat")
-_QUERIES: Final = {
-    V1: _QUERIES_1, V2: _QUERIES_2, V3: _QUERIES_3, V4: _QUERIES_4, V5: _QUERIES_5,
-    V6: _QUERIES_6, V7: _QUERIES_7, V8: _QUERIES_8,
-}  # fmt: skip
-"""The read-only commands that show the objects created by each release's script."""
+"""The read-only commands that show the objects created by `story.sh`."""
 
 VOLATILE_FIELDS: Final = frozenset(
     {"state_since", "size_bytes", "sessions_here", "findings", "manager", "leader", "kind"}
@@ -52,34 +38,43 @@ _QUERY_SCRIPT: Final = r"""
 import importlib.metadata, sys
 main = importlib.metadata.distribution("strongroom").entry_points["strongroom"].load()
 for question in sys.argv[1:]:
-    if main([*question.split(), "--format", "json"]):
+    if main(question.split()):
         sys.exit(question + " failed")
     print(end="\0", flush=True)
 """
 """A script that runs many commands in one process, because startup dominates their cost."""
 
 
-def inspect_all_objects(site: ReleaseCluster, *stories: Release) -> dict[str, object]:
-    """Inspect all objects that the `story-VERSION.sh` scripts created; return output by command."""
-    # The stories start a new key epoch: audit records under the old key move to a file.
+def inspect_all_objects(
+    site: ReleaseCluster, queries: Sequence[str] = QUERIES
+) -> dict[str, object]:
+    """Inspect all objects that `story.sh` created; return the parsed output by command."""
+    # The story starts a new key epoch: audit records under the old key move to a file.
     archives = wait_until(
         lambda: _list_audit_archives(site), "the audit under the old key is exported"
     )
-    queries = dict.fromkeys(query for story in stories for query in _QUERIES[story])
-    return {"audit archives": archives, **_run_queries(site, list(queries))}
+    printed = _run_queries(site.admin, queries, "--format json")
+    parsed = {query: _parse_output(query, text) for query, text in printed.items()}
+    return {"audit archives": archives, **parsed}
+
+
+def collect_piped_output(shell: ReleaseShell) -> dict[str, str]:
+    """Return what the commands that show the story's objects print into a pipe, by command."""
+    more = ("secret versions db-password", "ca ls", "hook ls", "audit verify")
+    return _run_queries(shell, (*QUERIES, *more))
+
+
+def _run_queries(shell: ReleaseShell, queries: Sequence[str], flags: str = "") -> dict[str, str]:
+    """Run each of `queries` with `flags`; return what it printed into a pipe."""
+    commands = (f"{query} {flags}" for query in queries)
+    done = shell.run_program(shell.release.program("python"), "-I", "-c", _QUERY_SCRIPT, *commands)
+    assert done.code == 0, done.stderr
+    return dict(zip(queries, done.stdout.split("\0")[:-1], strict=True))
 
 
 def _list_audit_archives(site: ReleaseCluster) -> object:
     socket = str(site.cluster.managers[0].admin_socket)
     return site.admin.json("audit", "archives", "--admin-socket", socket)
-
-
-def _run_queries(site: ReleaseCluster, queries: list[str]) -> dict[str, object]:
-    python = site.admin.release.program("python")
-    done = site.admin.run_program(python, "-I", "-c", _QUERY_SCRIPT, *queries)
-    assert done.code == 0, done.stderr
-    responses = zip(queries, done.stdout.split("\0")[:-1], strict=True)
-    return {query: _parse_output(query, text) for query, text in responses}
 
 
 def _parse_output(query: str, text: str) -> object:

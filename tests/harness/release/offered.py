@@ -97,4 +97,4 @@ OFFERED: Final = {
     "config.md": list_settings,
     "errors.md": list_errors,
 }
-"""Maps each reference page of release 0.1.0 to the function that lists the same items today."""
+"""Maps each reference page to the function that lists its items."""

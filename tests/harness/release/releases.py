@@ -20,6 +20,7 @@ from tests.harness.clusters.running import (
     RunningCluster,
     wait_until,
 )
+from tests.harness.release.history import PREVIOUS_VERSION
 from tests.harness.servers.etcd_cluster import require_etcd
 from tests.harness.training.lab_place import REPOSITORY
 
@@ -50,7 +51,7 @@ class Release:
         return str(path)
 
 
-PREVIOUS: Final = Release("0.9.0", REPOSITORY / "build" / "release-0.9.0", 8)
+PREVIOUS: Final = Release(PREVIOUS_VERSION, REPOSITORY / f"build/release-{PREVIOUS_VERSION}", 8)
 """The only old release whose programs run beside today's. `tests/vectors` has the others' data."""
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
 MIXED: Final = ((NEW, PREVIOUS), (PREVIOUS, NEW))
@@ -125,9 +126,10 @@ class ReleaseCluster:
         )  # fmt: skip
         return manager
 
-    def add_agent(self, release: Release, name: str = "n1") -> AgentProcess:
-        """Join and start an agent of `release`, and wait until its node is ready."""
+    def add_agent(self, release: Release, name: str = "n1", *flags: str) -> AgentProcess:
+        """Join an agent of `release`, start it with `flags`, and wait until its node is ready."""
         agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
+        agent.argv += flags
         switch_release(agent, release)
         self.cluster.agents.append(agent)
         token = self.admin.ok("token", "create", "--role", "worker")

@@ -1,4 +1,4 @@
-"""Runs each release's script (`story-VERSION.sh`) line by line, and records the results."""
+"""Runs the script of an operator's commands (`story.sh`) line by line, and records the results."""
 
 import json
 import re
@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.clusters.command_line import RUN_TIMEOUT_S
-from tests.harness.release.releases import Release, ReleaseCluster
+from tests.harness.release.releases import NEW, ReleaseCluster
 
 _ONLY_READS = re.compile(
-    r"strongroom [\w -]*? (ls|inspect|ps|show|versions|where|rotation|verify|check)( [^|>]*)?"
+    r"(strongroom|\$BACKUP_READER) [\w -]*? "
+    r"(ls|inspect|ps|show|versions|where|rotation|verify|check)( [^|>]*)?"
 )
 _SIGNED = json.loads((Path(__file__).parents[2] / "vectors/image_signatures.json").read_text())
 
@@ -25,33 +26,32 @@ class LineResult:
     stderr: str
 
 
-def read_story(release: Release) -> list[str]:
-    """Return the commands of `story-VERSION.sh`, which use the features that a release added."""
-    text = Path(__file__).with_name(f"story-{release}.sh").read_text().replace("\\\n", "")
+def read_story() -> list[str]:
+    """Return the commands of `story.sh`."""
+    text = Path(__file__).with_name("story.sh").read_text().replace("\\\n", "")
     return [line for line in text.splitlines() if line and not line.startswith("#")]
 
 
-def run_stories(
-    site: ReleaseCluster, *stories: Release, only_changes: bool = False
-) -> list[LineResult]:
-    """Run these releases' `story-VERSION.sh` scripts as the admin; return each line's result.
+def run_story(site: ReleaseCluster, *, only_changes: bool = False) -> list[LineResult]:
+    """Run `story.sh` as the admin; return each line's result.
 
     `only_changes`: leave out commands that only read, where no test compares their output.
     """
     shell, manager = site.admin, site.cluster.managers[0]
+    reader = NEW if Path(manager.argv[0]).parent == NEW.scripts else shell.release
     env = {
         **shell.env,
         "PATH": f"{shell.release.scripts}:{shell.env['PATH']}",
         "JOIN": manager.join,
         "SOCKET": str(manager.admin_socket),
+        "BACKUP_READER": reader.program("strongroom"),
         "DIGEST": _SIGNED["digest"],
     }
     for name, part in (("signing.pub", "public_key"), ("image.sig", "document")):
         (shell.home / name).write_text(_SIGNED["ssh"]["ed25519"][part])
     return [
         _run_line(line, env, shell.home)
-        for story in stories
-        for line in read_story(story)
+        for line in read_story()
         if not (only_changes and _ONLY_READS.fullmatch(line))
     ]
 

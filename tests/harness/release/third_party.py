@@ -1,4 +1,4 @@
-"""A custom rotation hook for the hook interface of release 0.2.0, and the credentials it sets."""
+"""A custom rotation hook as a third party would write it, and the credentials it sets."""
 
 from dataclasses import dataclass
 from pathlib import Path
