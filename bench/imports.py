@@ -10,13 +10,10 @@ from bench import targets
 from bench.rows import Row
 from bench.testbed import Testbed
 from tests.harness.clusters.command_line import CommandLine
-from tests.harness.clusters.running import SCRIPTS, empty_cluster
-from tests.harness.release.releases import NEW, V2, ReleaseCluster
+from tests.harness.clusters.running import SCRIPTS
 
 VALUES: Final = 1_000
 CHANGED: Final = 10
-BY_SCRYPT: Final = 100
-FORMAT_2: Final = f"secret import, {BY_SCRYPT} new values, store format 2"
 
 
 def measure_imports(testbed: Testbed) -> Iterator[Row]:
@@ -43,24 +40,6 @@ def measure_imports(testbed: Testbed) -> Iterator[Row]:
     yield Row.of(f"secret import, {VALUES} unchanged values", "s", unchanged)
     yield Row.of(f"secret import, {VALUES} values, {CHANGED} changed", "s", changed)
     yield Row.of(f"secret import, {VALUES} changed values", "s", all_changed)
-    yield _measure_on_format_2()
-
-
-def _measure_on_format_2() -> Row:
-    if not V2.scripts.exists():
-        return Row.missing(FORMAT_2, "release 0.2.0 is needed; run `tools/setup_release.sh`")
-    with empty_cluster("etcd") as cluster:
-        site = ReleaseCluster.initialise(cluster, V2, NEW)
-        cluster.managers[0].stop()
-        site.start(cluster.managers[0], NEW)
-        for _ in range(2):
-            site.join_manager(NEW)
-        created = {"created": BY_SCRYPT}
-        taken = [
-            _time_import(site.admin, _generate_values(turn, BY_SCRYPT), created)
-            for turn in range(3)
-        ]
-    return Row.of(FORMAT_2, "s", taken, note="a scrypt for each value, on all cores")
 
 
 def _generate_values(turn: int, count: int) -> dict[str, str]:

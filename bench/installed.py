@@ -1,7 +1,7 @@
-"""Provides the programs of this checkout and of earlier releases, installed as users have them.
+"""Provides the programs of this checkout and of the previous release, installed as users have them.
 
 In the development environment, some libraries load development tools, which costs memory and time.
-So the checkout is installed from its wheel, like the releases.
+So the checkout is installed from its wheel, like the release.
 """
 
 import atexit

@@ -80,7 +80,7 @@ CHECKS: Final = "a node's processor time for command and process checks"
 AGED_ROTATION: Final = "processor time of a rotation after 10000 rotations, over that after 1000"
 AGED_MEMORY: Final = "anonymous memory that 10000 rotations add to a manager"
 RESIDENT: Final = "resident memory of a manager on SQLite"
-LIST_IN_IMAGES: Final = "`secret ls` with the images' bytecode"
+LISTING: Final = "time for `secret ls`"
 CREATE_ALONE: Final = "time for a create, 1 caller"
 CREATE_TOGETHER: Final = "time for a create, 64 callers"
 ROTATION: Final = "rotation to one file"
@@ -96,24 +96,14 @@ EXEC_BASELINE: Final = "a257249e"
 EXEC_OVER_BASELINE: Final = f"exec, processor time over that of commit {EXEC_BASELINE}"
 IDLE_PROGRAMS: Final = "share of a core for 30 idle restartable programs"
 
-_BESIDE_RELEASE: Final = {
-    IDLE_ON_SQLITE: Target(AT_MOST, 0.1),
-    IDLE_ON_ETCD: Target(AT_MOST, 0.1),
-    CHECKS: Target(AT_MOST, 0.5),
-    AGED_ROTATION: Target(AT_MOST, 1.2),
-    AGED_MEMORY: Target(AT_MOST, 0.5),
-    RESIDENT: Target(AT_MOST, 0.9),
-    LIST_IN_IMAGES: Target(AT_MOST, 0.5),
-    CREATE_ALONE: Target(AT_MOST, 1.05),
-    CREATE_TOGETHER: Target(AT_MOST, 1.05),
-    ROTATION: Target(AT_MOST, 1),
-    FAILOVER: Target(AT_MOST, 1),
-    LOCAL_READ: Target(AT_MOST, 1),
-}
-"""The targets for the ratio of this checkout's cost to the earlier release's.
-
-The exception is `AGED_ROTATION`, which compares an old and a young cluster of this checkout.
-"""
+_BESIDE_RELEASE: Final = dict.fromkeys(
+    (
+        IDLE_ON_SQLITE, IDLE_ON_ETCD, CHECKS, AGED_MEMORY, RESIDENT, LISTING, CREATE_ALONE,
+        CREATE_TOGETHER, ROTATION, FAILOVER, LOCAL_READ,
+    ),
+    Target(AT_MOST, 1.05),
+)  # fmt: skip
+"""The targets for the ratio of this checkout's cost to the previous release's."""
 
 _TARGETS: Final[dict[str, Target]] = {
     CREATE: Target(AT_LEAST, 200),  # a program creates 1,000 in 5 s, one after the other
@@ -152,6 +142,7 @@ _TARGETS: Final[dict[str, Target]] = {
     SLOWEST_VIEW: Target(AT_MOST, 300),
     **{LONGEST_STRETCH.format(*of): Target(AT_MOST, 200) for of in ((5, 10), (50, 1), (1, 10))},
     **_BESIDE_RELEASE,
+    AGED_ROTATION: Target(AT_MOST, 1.2),
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),
     CREATE_MANY_AHEAD: Target(AT_LEAST, 2),

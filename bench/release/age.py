@@ -14,7 +14,7 @@ from bench.release.sides import Extent, compare, compute_ratios, start_testbeds,
 from bench.rows import Row, format_number
 from bench.testbed import SECRET, VALUE_BYTES, Testbed, read_processor_s
 from strongroom.cluster.protocol.ids import format_id
-from tests.harness.release.releases import Release
+from tests.harness.release.releases import PREVIOUS
 
 TURNS: Final = 5
 EACH_TURN: Final = 120
@@ -28,24 +28,24 @@ def measure_ageing(extent: Extent) -> Iterator[Row]:
     """
     old, young = extent.rotations, extent.rotations // 10
     time_row = f"processor time of a rotation after {old} rotations, over that after {young}"
-    with start_testbeds(extent.earlier, "sqlite") as aged, ThreadPoolExecutor(2) as pool:
+    with start_testbeds("sqlite") as aged, ThreadPoolExecutor(2) as pool:
         added_mb = list(pool.map(_add_rotations_mb, aged, [old, old]))
         # The turns add rotations, so the young clusters reach their age in the middle of them.
         before_turns = young - TURNS * EACH_TURN // 2
         if before_turns <= 0:
             yield Row.too_short(time_row)
         else:
-            with start_testbeds(extent.earlier, "sqlite") as fresh:
+            with start_testbeds("sqlite") as fresh:
                 list(pool.map(_rotate, fresh, [before_turns, before_turns]))
-                yield _compare_ages(extent.earlier, time_row, aged, fresh)
+                yield _compare_ages(time_row, aged, fresh)
     name = f"anonymous memory that {old} rotations add to a manager"
-    yield compare(extent.earlier, name, "MB", [[megabytes] for megabytes in added_mb])
+    yield compare(name, "MB", [[megabytes] for megabytes in added_mb])
 
 
-def _compare_ages(earlier: Release, name: str, aged: list[Testbed], fresh: list[Testbed]) -> Row:
+def _compare_ages(name: str, aged: list[Testbed], fresh: list[Testbed]) -> Row:
     samples = [partial(_measure_rotation_ms, testbed, EACH_TURN) for testbed in (*aged, *fresh)]
     ours_old, theirs_old, ours_young, theirs_young = take_turns(samples, TURNS)
-    note = f"{_describe(ours_old, ours_young)}; {earlier}: {_describe(theirs_old, theirs_young)}"
+    note = f"{_describe(ours_old, ours_young)}; {PREVIOUS}: {_describe(theirs_old, theirs_young)}"
     return Row.of(name, "ratio", compute_ratios(ours_old, ours_young), note=note)
 
 

@@ -22,8 +22,8 @@ ROUNDS: Final = 3
 
 
 def measure_health_checks(extent: Extent) -> Iterator[Row]:
-    """Compare the processor cost of health checks in this checkout and in the earlier release."""
-    with start_testbeds(extent.earlier, "sqlite") as sides, contextlib.ExitStack() as programs:
+    """Compare the processor cost of health checks in this checkout and in the previous release."""
+    with start_testbeds("sqlite") as sides, contextlib.ExitStack() as programs:
         # Alternate the releases, so that neither finds its programs earlier in /proc.
         for uid, (service, testbed) in enumerate(itertools.product(CHECKS, sides), UID + 1):
             draft = {
@@ -37,7 +37,7 @@ def measure_health_checks(extent: Extent) -> Iterator[Row]:
         rounds = [_measure_ms_per_second(sides, extent.checks_s) for _ in range(ROUNDS)]
         assert all(map(_is_healthy, sides))
         remark = f"among {len(list(Path('/proc').glob('[0-9]*')))} processes"
-    yield compare(extent.earlier, targets.CHECKS, "ms/s", list(zip(*rounds, strict=True)), remark)
+    yield compare(targets.CHECKS, "ms/s", list(zip(*rounds, strict=True)), remark)
 
 
 def _start_program(testbed: Testbed, service: str) -> Process:

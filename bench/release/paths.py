@@ -1,8 +1,6 @@
-"""Compares this checkout with an earlier release: latencies, and a new manager's memory."""
+"""Compares this checkout with the previous release: latencies, and a new manager's memory."""
 
-import shutil
 import statistics
-import sysconfig
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -34,36 +32,27 @@ def measure_memory(extent: Extent) -> Iterator[Row]:
     """Measure a manager's memory with 1,000 secrets on SQLite. Each sample uses a new manager."""
     rounds = []
     for _ in range(min(extent.turns, MEMORY_ROUNDS)):
-        with start_testbeds(extent.earlier, "sqlite") as sides:
+        with start_testbeds("sqlite") as sides:
             for testbed in sides:
                 fill_with_secrets(testbed, SECRETS)
             rounds.append(
                 [read_memory_mb(testbed.cluster.managers[0].pid, RESIDENT) for testbed in sides]
             )
-    yield compare(extent.earlier, targets.RESIDENT, "MB", list(zip(*rounds, strict=True)))
+    yield compare(targets.RESIDENT, "MB", list(zip(*rounds, strict=True)))
 
 
 def measure_listing(extent: Extent) -> Iterator[Row]:
-    """Time `secret ls` with only the bytecode that each release's container image has.
-
-    The earlier release's image has no bytecode for the standard library, and cannot write any. That
-    is imitated on this machine's Python, without building an image.
-    """
-    with start_testbeds(extent.earlier, "sqlite") as sides:
+    """Time `secret ls` as a whole command."""
+    with start_testbeds("sqlite") as sides:
         for testbed in sides:
             fill_with_secrets(testbed, LISTED)
-        ours, theirs = map(enrol_auditor, sides)
-        sources = theirs.home / "stdlib"
-        left_out = shutil.ignore_patterns("__pycache__", "site-packages", "test")
-        shutil.copytree(sysconfig.get_path("stdlib"), sources, symlinks=True, ignore=left_out)
-        theirs.env |= {"PYTHONPATH": str(sources), "PYTHONDONTWRITEBYTECODE": "1"}
-        samples = [partial(_time_listing, shell) for shell in (ours, theirs)]
-        yield _compare_times(targets.LIST_IN_IMAGES, samples, extent)
+        samples = [partial(_time_listing, enrol_auditor(testbed)) for testbed in sides]
+        yield _compare_times(targets.LISTING, samples, extent)
 
 
 def measure_reads(extent: Extent) -> Iterator[Row]:
     """Time reads of a secret by 16 concurrent clients on a service's socket."""
-    with start_testbeds(extent.earlier, "sqlite") as sides:
+    with start_testbeds("sqlite") as sides:
         yield _compare_times(
             targets.LOCAL_READ, [_prepare_reader(testbed) for testbed in sides], extent
         )
@@ -71,7 +60,7 @@ def measure_reads(extent: Extent) -> Iterator[Row]:
 
 def measure_creates(extent: Extent) -> Iterator[Row]:
     """Time an admin's creates, with three managers. A single caller uses each manager in turn."""
-    with start_testbeds(extent.earlier, "etcd") as sides:
+    with start_testbeds("etcd") as sides:
         for name, (callers, count) in CREATES.items():
             with ExitStack() as stack:
                 samples = [_prepare_creator(stack, testbed, callers, count) for testbed in sides]
@@ -80,24 +69,24 @@ def measure_creates(extent: Extent) -> Iterator[Row]:
 
 def measure_rotation(extent: Extent) -> Iterator[Row]:
     """Time a rotation from the request until the file has the new value, with three managers."""
-    with start_testbeds(extent.earlier, "etcd") as sides:
+    with start_testbeds("etcd") as sides:
         samples = [partial(_time_rotations, testbed) for testbed in sides]
         yield _compare_times(targets.ROTATION, samples, extent)
 
 
 def measure_failover(extent: Extent) -> Iterator[Row]:
     """Measure the time from kill -9 of the leader until the next successful write."""
-    with start_testbeds(extent.earlier, "etcd") as sides:
+    with start_testbeds("etcd") as sides:
         taken: list[list[float]] = [[], []]
         for turn in range(extent.turns):
             for testbed, times in zip(sides, taken, strict=True):
                 times.append(time_failover(testbed.cluster, turn) * 1_000)
-    yield compare(extent.earlier, targets.FAILOVER, "ms", taken)
+    yield compare(targets.FAILOVER, "ms", taken)
 
 
 def _compare_times(name: str, samples: Sequence[Sample], extent: Extent) -> Row:
     take_turns(samples, 1)  # warm up caches and imports
-    return compare(extent.earlier, name, "ms", take_turns(samples, extent.turns))
+    return compare(name, "ms", take_turns(samples, extent.turns))
 
 
 def _time_listing(shell: CommandLine) -> float:

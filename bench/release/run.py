@@ -1,6 +1,6 @@
-"""Compares the performance of this checkout with an earlier release.
+"""Compares the performance of this checkout with the previous release.
 
-    python -m bench.release.run [--release VERSION] [--full] [NAME ...]
+    python -m bench.release.run [--full] [NAME ...]
 
 Prints a Markdown table and writes `build/bench/release.json`. Times depend on the processor; the
 ratio of two clusters on one machine hardly does. The idle clusters idle while the other rows run.
@@ -10,7 +10,6 @@ import argparse
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 from bench import idle, targets
@@ -21,7 +20,6 @@ from bench.release.checks import measure_health_checks
 from bench.release.sides import FULL, SHORT, Extent, compare, start_testbeds
 from bench.rows import Row, as_report, print_progress, save_rows
 from bench.testbed import Testbed, exit_cleanly_on_signals
-from tests.harness.release.releases import RELEASED
 
 LATEST: Final = ROOT / "build" / "bench" / "release.json"
 IDLE: Final = "idle"
@@ -46,10 +44,7 @@ def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
         engines = IDLE_ROWS if IDLE in names and extent.idle_s else ()
         if IDLE in names and not engines:
             yield from map(Row.too_short, IDLE_ROWS.values())
-        idling = {
-            engine: stack.enter_context(start_testbeds(extent.earlier, engine))
-            for engine in engines
-        }
+        idling = {engine: stack.enter_context(start_testbeds(engine)) for engine in engines}
         pids = [
             pid
             for sides in idling.values()
@@ -67,7 +62,7 @@ def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
             if daily_mb[-1] == [0]:
                 yield Row.missing(IDLE_ROWS[engine], "set TMPDIR to a directory on a disk")
             else:
-                yield compare(extent.earlier, IDLE_ROWS[engine], idle.UNIT, daily_mb)
+                yield compare(IDLE_ROWS[engine], idle.UNIT, daily_mb)
 
 
 def _list_manager_pids(testbed: Testbed) -> list[int]:
@@ -79,14 +74,12 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="make bench-release", description=__doc__.partition("\n")[0]
     )
-    releases = {release.name: release for release in RELEASED}
-    parser.add_argument("--release", choices=releases, default=FULL.earlier.name)
     parser.add_argument("--full", action="store_true", help="use the sizes of the targets")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
     options = parser.parse_args(arguments)
     if unknown := set(options.names) - set(NAMES):
         parser.error(f"no such measurement: {min(unknown)}; there are {', '.join(NAMES)}")
-    extent = replace(FULL if options.full else SHORT, earlier=releases[options.release])
+    extent = FULL if options.full else SHORT
     rows: list[Row] = []
     for row in measure(options.names or NAMES, extent):
         rows.append(row)

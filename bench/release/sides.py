@@ -1,4 +1,4 @@
-"""Runs clusters of this checkout and of an earlier release, and compares their measurements."""
+"""Runs clusters of this checkout and of the previous release, and compares their measurements."""
 
 import contextlib
 import statistics
@@ -10,7 +10,7 @@ from bench import idle
 from bench.installed import prepare_scripts
 from bench.rows import Row, format_with_unit
 from bench.testbed import QUICK, Testbed, start_testbed
-from tests.harness.release.releases import NEW, V4, Release
+from tests.harness.release.releases import NEW, PREVIOUS
 
 Sample = Callable[[], float]
 """A function that runs an operation once, and returns its measured cost."""
@@ -18,7 +18,7 @@ Sample = Callable[[], float]
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """The durations and repeat counts for a comparison with the earlier release."""
+    """The durations and repeat counts for a comparison with the previous release."""
 
     idle_s: float
     """How long idle disk writes are measured. With 0, that measurement is skipped."""
@@ -27,8 +27,6 @@ class Extent:
     rotations: int
     """The number of rotations that age a cluster. The young reference cluster gets a tenth."""
     turns: int
-    earlier: Release = V4
-    """The release to compare with. Most targets were set against this default."""
 
 
 SHORT: Final = Extent(idle_s=0, checks_s=2, rotations=200, turns=2)
@@ -36,8 +34,8 @@ FULL: Final = Extent(idle_s=2 * idle.PERIOD_S, checks_s=10, rotations=10_000, tu
 
 
 @contextlib.contextmanager
-def start_testbeds(earlier: Release, engine: str) -> Iterator[list[Testbed]]:
-    """Yield two running clusters: first of this checkout, then of the earlier release.
+def start_testbeds(engine: str) -> Iterator[list[Testbed]]:
+    """Yield two running clusters: first of this checkout, then of the previous release.
 
     Each has three managers on etcd, or one manager on SQLite.
     """
@@ -45,7 +43,7 @@ def start_testbeds(earlier: Release, engine: str) -> Iterator[list[Testbed]]:
     with contextlib.ExitStack() as stack:
         yield [
             stack.enter_context(start_testbed(QUICK, managers, engine, prepare_scripts(release)))
-            for release in (NEW, earlier)
+            for release in (NEW, PREVIOUS)
         ]
 
 
@@ -63,14 +61,12 @@ def compute_ratios(dividends: Sequence[float], divisors: Sequence[float]) -> lis
     return [dividend / divisor for dividend, divisor in zip(dividends, divisors, strict=True)]
 
 
-def compare(
-    earlier: Release, name: str, unit: str, costs: Sequence[Sequence[float]], remark: str = ""
-) -> Row:
-    """Return a row with the ratio of this checkout's costs to the earlier release's.
+def compare(name: str, unit: str, costs: Sequence[Sequence[float]], remark: str = "") -> Row:
+    """Return a row with the ratio of this checkout's costs to the previous release's.
 
     `costs` has the samples of both, in that order. The row's note gives both medians.
     """
     ours, theirs = costs
     now, then = (format_with_unit(statistics.median(side), unit) for side in costs)
-    note = "; ".join(filter(None, [now, f"{earlier}: {then}", remark]))
+    note = "; ".join(filter(None, [now, f"{PREVIOUS}: {then}", remark]))
     return Row.of(name, "ratio", compute_ratios(ours, theirs), note=note)

@@ -25,7 +25,7 @@ from bench.published import (
 from bench.release.sides import compare
 from bench.rows import Row, as_table
 from bench.summary import NOT_MEASURED
-from tests.harness.release.releases import V4
+from tests.harness.release.releases import PREVIOUS
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -107,12 +107,12 @@ def test_benchmark_page_shows_every_missed_target():
 
 def test_release_comparison_shows_old_and_new_measurements_and_flags_a_missed_target():
     rows = [
-        compare(V4, targets.RESIDENT, "MB", [[95], [100]]),
-        compare(V4, targets.FAILOVER, "ms", [[500], [1_000]]),
+        compare(targets.RESIDENT, "MB", [[110], [100]]),
+        compare(targets.FAILOVER, "ms", [[500], [1_000]]),
     ]
     assert as_table(rows).splitlines()[2:] == [
-        f"| {targets.RESIDENT} | 0.95 | 1 | ≤ 0.9: **missed** | 95 MB; 0.4.0: 100 MB |",
-        "| failover | 0.5 | 1 | ≤ 1: met | 500 ms; 0.4.0: 1,000 ms |",
+        f"| {targets.RESIDENT} | 1.1 | 1 | ≤ 1.05: **missed** | 110 MB; {PREVIOUS}: 100 MB |",
+        f"| failover | 0.5 | 1 | ≤ 1.05: met | 500 ms; {PREVIOUS}: 1,000 ms |",
     ]
 
 
