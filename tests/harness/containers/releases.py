@@ -1,4 +1,4 @@
-"""Unpacks checkouts of earlier releases whose images can be built without a network."""
+"""Unpacks a checkout of the previous release whose images can be built without a network."""
 
 import functools
 import platform
@@ -9,39 +9,27 @@ import sys
 from pathlib import Path
 
 from tests.harness.containers.example import LAB
+from tests.harness.release.history import COMMITS, PREVIOUS_VERSION
 
 REPOSITORY = Path(__file__).resolve().parents[3]
-RELEASES = dict(
-    re.findall(
-        r"^set_up_release (\S+) (\w+)",
-        (REPOSITORY / "tools" / "setup_release.sh").read_text(),
-        re.MULTILINE,
-    )
-)
-"""The git commit of each released version, oldest first."""
-*OLDER, NEWEST = RELEASES
-WITH_ETCD_3_4 = ("0.1.0", "0.2.0")
 DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
 
 
 @functools.cache
-def unpack_release(release: str) -> Path:
-    """Unpack an earlier release's source code, and return its directory.
+def unpack_previous_release() -> Path:
+    """Unpack the previous release's source code, and return its directory.
 
     The directory has the same name as the current checkout, so that docker compose treats both as
     one project.
     """
-    tree = LAB.with_name(f"release-{release}") / LAB.name
+    tree = LAB.with_name(f"release-{PREVIOUS_VERSION}") / LAB.name
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
-    archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASES[release]])
+    archive = subprocess.check_output(
+        ["git", "-C", REPOSITORY, "archive", COMMITS[PREVIOUS_VERSION]]
+    )
     subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    if release in WITH_ETCD_3_4:
-        etcd = Path(".tools/etcd-bookworm/usr/bin/etcd")
-        (tree / etcd).parent.mkdir(parents=True)
-        shutil.copy(REPOSITORY / etcd, tree / etcd)
-    else:
-        shutil.copytree(LAB / ".tools", tree / ".tools")
+    shutil.copytree(LAB / ".tools", tree / ".tools")
     _fetch_wheels(tree)
     # A release takes only build tools and the scanner from this file, and gets today's wheels.
     shutil.copy(LAB / "requirements-dev.lock", tree)
@@ -51,7 +39,9 @@ def unpack_release(release: str) -> Path:
             shutil.copy(LAB / name, tree / name)
     # The lab's images get other names, so that today's stay.
     file = tree / "docker-compose.yml"
-    file.write_text(file.read_text().replace("image: strongroom-", f"image: release-{release}-"))
+    file.write_text(
+        file.read_text().replace("image: strongroom-", f"image: release-{PREVIOUS_VERSION}-")
+    )
     return tree
 
 

@@ -20,7 +20,7 @@ _TYPES = {
     "null": (type(None),), "array": (list,), "object": (dict,),
 }  # fmt: skip
 _DOCKER_VERSION = re.compile(r"^/v1\.\d+(?=/)")
-_WITH_RELEASES = ("tests/processes/release/", "tests/systems/releases/", "tests/systems/new_etcd/")
+_WITH_RELEASES = ("tests/processes/release/", "tests/systems/new_etcd/")
 _MAX_RESPONSE_BYTES = 1_000_000
 """Responses above this size, which tests of limits produce, are not validated."""
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness.documentation.how_to_pages import SETUP
-from tests.systems.year import packages
+from tests.harness.release.history import read_released_files
 from tests.systems.year.owner import FIRST_SETUP, new_owner
 
 pytestmark = pytest.mark.needs_root
@@ -21,8 +21,7 @@ def test_installed_cluster_rotates_secrets_after_a_systemd_unit_upgrade_and_a_re
     def renew_unit(owner):
         assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)
 
-    commit = packages.RELEASES["0.4.0"]
-    unit = packages.run_git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
+    (unit,) = read_released_files("0.4.0", "packaging/systemd/strongroom-manager.service").values()
     with new_owner() as owner:
         owner.type(owner.add_machine("m1", "10.0.0.1"), f"{FIRST_SETUP} --engine etcd")
         owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)

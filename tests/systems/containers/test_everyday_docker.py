@@ -31,8 +31,9 @@ from tests.harness.containers.example import (
 from tests.harness.containers.guest import START
 from tests.harness.containers.machine import DockerHost
 from tests.harness.containers.neighbour import expect_no_retry
-from tests.harness.containers.releases import NEWEST, unpack_release
+from tests.harness.containers.releases import unpack_previous_release
 from tests.harness.containers.shop import PASSWORD, ROTATE, WEB, Shop
+from tests.harness.release.history import PREVIOUS_VERSION
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
@@ -46,7 +47,7 @@ def shop():
     remove_cluster()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     try:
-        shop = Shop(unpack_release(NEWEST))
+        shop = Shop(unpack_previous_release())
         settings = shop.checkout / EXAMPLE
         (settings / ".env").write_text("STRONGROOM_API_PORT=17443\n")
         (settings / "strongroom.override.yml").write_text("services: {m1: {labels: [own]}}\n")
@@ -72,7 +73,7 @@ def test_upgrade_from_a_new_clone_keeps_the_hooks_and_warns_of_other_lost_settin
         printed = shop.run_in_cluster_dir(START)
     assert "STRONGROOM_API_PORT=17443" in printed
     assert "STRONGROOM_JOIN_PORT" not in printed
-    assert re.search(rf"ran with \S*release-{NEWEST}\S*strongroom.override.yml", printed)
+    assert re.search(rf"ran with \S*release-{PREVIOUS_VERSION}\S*strongroom.override.yml", printed)
     shop.rotate_by_hook()
     assert not re.search("STRONGROOM_|override|hooks", shop.run_in_cluster_dir(START))
 

@@ -33,17 +33,18 @@ from tests.harness.containers.example import (
     wait_until,
 )
 from tests.harness.containers.machine import PLUGIN_SOCKET, DockerHost
-from tests.harness.containers.releases import NEWEST, unpack_release
+from tests.harness.containers.releases import unpack_previous_release
 from tests.harness.containers.shop import DB, DIRECTORY, PASSWORD, WEB, Shop
 from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.documentation.pages import read_section
+from tests.harness.release.history import PREVIOUS_VERSION
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
 TOKEN = "shop-api-token"
 ENGINE_LOG = ROOT / "var/log/dockerd.log"
 
-# As the manual of the releases has them.
+# As the manual of the previous release has them.
 RELEASED_REMOVAL = """\
 strongroom backup create ../shop.backup
 strongroom compose adopt --remove-originals --backup ../shop.backup \\
@@ -55,20 +56,19 @@ PLAIN_S: dict[str, float] = {}
 
 
 @pytest.fixture(scope="module")
-def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
+def adopted() -> Iterator[Shop]:
     """Yield a running sample Compose project whose passwords were moved into the cluster by the
-    `compose adopt` command of an earlier Strongroom release.
+    `compose adopt` command of the previous release.
     """
-    release = getattr(request, "param", NEWEST)
     prepare_user()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     try:
-        shop = Shop(unpack_release(release))
+        shop = Shop(unpack_previous_release())
         shop.measure_recovery(lambda: shop.type("docker compose up -d"))
-        for name, outage in OUTAGES.items() if release == NEWEST else ():
+        for name, outage in OUTAGES.items():
             PLAIN_S[name] = shop.measure_recovery(partial(outage, DockerHost()))
         shop.type(*read_start_commands(), directory=shop.checkout)
-        assert release in shop.type("strongroom --version")
+        assert PREVIOUS_VERSION in shop.type("strongroom --version")
         shop.type(*read_page_commands("adopt#plan-and-apply")[1:])
         shop.wait_for_logins()
         shop.type(RELEASED_REMOVAL)
@@ -139,11 +139,7 @@ def back_up(shop: Shop) -> None:
     shop.run_in_cluster_dir("rm -f /mnt/backups/*", create)
 
 
-@pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
-def test_upgrade_from_0_4_0_increases_the_store_format_version(upgraded: Shop) -> None:
-    """The other tests of this module share a cluster that starts from the latest release. This test
-    must start from release 0.4.0, so it gets a cluster of its own.
-    """
+def test_upgrade_raises_the_store_format(upgraded: Shop) -> None:
     assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.containers import tutorial
 from tests.harness.containers.example import (
     CLUSTER,
@@ -50,15 +51,16 @@ from tests.harness.containers.example import (
     wait_until,
 )  # fmt: skip
 from tests.harness.containers.machine import PLUGIN_SOCKET
-from tests.harness.containers.releases import unpack_release
+from tests.harness.containers.releases import unpack_previous_release
 from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.documentation.pages import read_section
+from tests.harness.release.history import PREVIOUS_VERSION
 
 pytestmark = pytest.mark.usefixtures("without_lab")
 
 START = "./small-cluster start --key"
 SHARED = "strongroom"
-"""The Compose project name of the lab, which small clusters up to release 0.3.0 also used."""
+"""The Compose project name of the lab, which a small cluster has without `--own-project`."""
 
 
 def expect_refusal(script: str) -> str:
@@ -465,9 +467,9 @@ def test_restoring_a_backup_on_a_new_machine_delivers_the_applications_secret_fi
 
 
 @pytest.fixture(scope="module")
-def cluster_of_0_3_0(example: None) -> None:
-    """Replace the test cluster with a new one that runs Strongroom 0.3.0. Then start a container
-    named `kept` that mounts a secret from it.
+def cluster_in_shared_project(example: None) -> None:
+    """Replace the test cluster with one of the previous release that has the lab's project name.
+    Then start a container named `kept` that mounts a secret from it.
     """
     remove_cluster()
     run_successfully(
@@ -475,7 +477,7 @@ def cluster_of_0_3_0(example: None) -> None:
         printf old | strongroom secret create old; strongroom service create old --secret old
         docker volume create -d strongroom old
         docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} infinity""",
-        directory=unpack_release("0.3.0") / EXAMPLE,
+        directory=unpack_previous_release() / EXAMPLE,
     )
 
 
@@ -488,25 +490,22 @@ def assert_start_repairs(value: str) -> None:
     assert f"{CLUSTER}_" not in run_successfully("docker volume ls -q")
 
 
-@pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_small_cluster_can_be_repaired_after_an_old_lab_release_replaces_its_manager():
+@pytest.mark.usefixtures("cluster_in_shared_project")
+def test_upgraded_small_cluster_keeps_the_project_name_that_it_shares_with_the_lab():
     manager = find_container("m1", SHARED)
-    run_successfully(
-        "docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0")
-    )
-    assert find_container("m1", SHARED) not in {manager, ""}
     assert_start_repairs("upgraded")
+    assert find_container("m1", SHARED) not in {manager, ""}
     assert run_strongroom("status --admin-socket --quiet") == "serving\n"
 
 
-@pytest.mark.usefixtures("cluster_of_0_3_0")
+@pytest.mark.usefixtures("cluster_in_shared_project")
 def test_small_cluster_recovers_after_the_compose_lab_overwrote_its_manager_container() -> None:
     tutorial.follow_section("start-without-the-demo")
     assert run_successfully(f"docker ps -aq --filter volume={SHARED}_m1-data") == ""
     assert_start_repairs("repaired")
 
 
-@pytest.mark.usefixtures("cluster_of_0_3_0")
+@pytest.mark.usefixtures("cluster_in_shared_project")
 def test_small_cluster_can_be_restarted_after_deleting_a_lab_that_shares_its_project_name() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
     run_successfully("./small-cluster compose stop agent")
@@ -517,15 +516,15 @@ def test_small_cluster_can_be_restarted_after_deleting_a_lab_that_shares_its_pro
 
 
 @pytest.mark.usefixtures("example")
-def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
+def test_upgrade_of_a_cluster_started_with_docker_compose_up_needs_the_current_unlock_key() -> None:
     remove_cluster()
     compose = "docker compose -p strongroom -f strongroom.yml"
     run_successfully(
         f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)",
-        directory=unpack_release("0.2.0") / EXAMPLE,
+        directory=unpack_previous_release() / EXAMPLE,
     )
     operator = f"docker exec -i {find_container('operator', SHARED)} strongroom"
-    assert "0.1.0" in run_successfully(f"{operator} --version")  # as 0.2.0 calls itself
+    assert PREVIOUS_VERSION in run_successfully(f"{operator} --version")
     run_successfully(
         f"printf old | {operator} secret create old; {operator} service create old --secret old"
     )
@@ -544,7 +543,7 @@ def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
 
     commands = read_page_commands("upgrade#upgrade-the-small-cluster")
     run_successfully("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
-    assert json.loads(run_strongroom("status --format json"))["format"] == 8
+    assert json.loads(run_strongroom("status --format json"))["format"] == NEWEST_FORMAT
     assert run_successfully("docker exec kept cat /files/old") == "old"
     run_successfully("printf new | strongroom secret rotate old")
     assert run_successfully("docker exec kept cat /files/old") == "new"

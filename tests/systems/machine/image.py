@@ -62,23 +62,17 @@ class Tree:
         self.disk, self.home = disk, disk / HOME.lstrip("/")
 
 
-def build_image(suite, directory, commit=None):
-    """Build a virtual machine's disk image, kernel and initrd in `directory`.
-
-    The image has Strongroom installed from the git commit `commit`, by default from the current
-    working tree. Its ~/clone directory always holds the current working tree.
-    """
+def build_image(suite, directory):
+    """Build a virtual machine's disk image, kernel and initrd in `directory`."""
     archive = subprocess.check_output(["tools/setup_machine.sh", suite], cwd=ROOT, text=True)
     tree = Tree(directory / "tree")
     tree.disk.mkdir()
     run("tar", "--numeric-owner", "-C", tree.disk, "-xf", archive.strip())
     configure_system(tree.disk)
-    offer_clone(tree, directory / "packages", commit)
+    offer_clone(tree, directory / "packages")
     as_user = ("chroot", f"--userspec={UID}:{UID}", tree.disk, "env", "-i", "-C", f"{HOME}/clone")
     for command in INSTALL_PACKAGE:
         run(*as_user, f"HOME={HOME}", "PATH=/usr/bin", "PIP_QUIET=1", "bash", "-c", command)
-    if commit:
-        offer_clone(tree, directory / "packages", None)
     for name in ("vmlinuz", "initrd.img"):
         (file,) = tree.disk.glob(f"boot/{name}-*")
         shutil.copy(file, directory / name)
@@ -99,11 +93,11 @@ def configure_system(root):
         run("install", program, root / "usr/local/bin" / program.stem)
 
 
-def offer_clone(tree, downloads, commit):
-    """Copy Strongroom's source at `commit` into the virtual machine's file tree. Add the packages
+def offer_clone(tree, downloads):
+    """Copy the working tree into the virtual machine's file tree. Add the packages
     of its requirements.lock, so that pip can install them there without a network.
     """
-    packages.check_out(tree, commit)
+    packages.check_out(tree)
     version = (tree.disk / "usr/bin/python3").readlink().name.removeprefix("python")
     pip = (sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:")
     for wanted in (["--no-deps", "-r", tree.home / "clone/requirements.lock"], ["hatchling"]):

@@ -1,18 +1,16 @@
-"""The steps in upgrade.md protect new secrets after 0.7.0 left the unlock key on the disk."""
+"""The steps in disasters.md protect new secrets after the unlock key was left on the disk."""
 # ruff: noqa: T201  # what remains in free blocks is chance, so it is shown and not asserted
 
 import pytest
 
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
-from tests.systems.machine.image import INSTALL_PACKAGE
-from tests.systems.machine.raw_disk import compute_marker, search_device
+from tests.systems.machine.raw_disk import compute_marker
 from tests.systems.machine.thief import Thief
-from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
-from tests.systems.year import packages
+from tests.systems.machine.user import log_in_to_new_machine
 
 pytestmark = pytest.mark.needs_root
 
-MARKERS = ("of-0.7.0", "under-new-unlock-key", "under-new-root-key")
+MARKERS = ("under-leaked-key", "under-new-unlock-key", "under-new-root-key")
 
 
 def steal_values(thief, user):
@@ -21,34 +19,20 @@ def steal_values(thief, user):
     return {name for name in MARKERS if compute_marker(name) in decrypted}
 
 
-def show_other_faults_of_the_release(user):
-    """Assert that release 0.7.0 has two known bugs: a core dump writes a secret to disk, and the
-    kernel kills the manager when memory runs out. This proves that the checks for these bugs in
-    test_machine.py can fail.
-    """
-    user.type(f"{CRASH_EXPORT} && sync")
-    assert search_device(user.guest.disk, {"dumped": compute_marker("of-0.7.0")})
-    assert "strongroom-manager" in user.exhaust_memory()
-
-
 def test_leaked_unlock_key_exposes_new_secrets_until_the_root_key_is_also_replaced(tmp_path):
     replace_unlock_key, verify, *other_steps = read_page_commands(
-        "upgrade#replace-a-key-that-was-on-the-disk"
+        "disasters#replace-a-key-that-was-on-the-disk"
     )
     thief = Thief(tmp_path)
-    with log_in_to_new_machine("trixie", tmp_path, packages.RELEASES["0.7.0"]) as user:
+    with log_in_to_new_machine("trixie", tmp_path) as user:
         user.type(f"{SETUP} --unlock systemd")
-        user.type("marker of-0.7.0 | strongroom secret create db-password")
+        user.type("marker under-leaked-key | strongroom secret create db-password")
         user.type("strongroom service create web --secret db-password")
         user.search.flush_memory()
         user.type("sudo cat /root/unlock.key && sudo rm /root/unlock.key && sync")
         assert user.search.find_leaks() == {"unlock key on the disk"}
-        assert steal_values(thief, user) == {"of-0.7.0"}
-        show_other_faults_of_the_release(user)
+        assert steal_values(thief, user) == {"under-leaked-key"}
 
-        for command in INSTALL_PACKAGE:
-            assert "ERROR" not in user.type(f"(cd clone && {command})")
-        user.type(SETUP)
         user.type(replace_unlock_key)
         user.type(verify)
         user.rotate_password("under-new-unlock-key")

@@ -49,8 +49,8 @@ class User:
 
 
 @contextmanager
-def log_in_to_new_machine(suite, directory, commit=None):
-    build_image(suite, directory, commit)
+def log_in_to_new_machine(suite, directory):
+    build_image(suite, directory)
     guest = Guest(directory)
     try:
         guest.power_on()

@@ -1,19 +1,13 @@
-"""Managers open the etcd data of earlier releases only with a compatible etcd version."""
+"""Managers open the etcd data of the previous release only with a compatible etcd version."""
 
 import pytest
 
-from tests.harness.clusters.running import empty_cluster
+from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.comparison import find_regressions
 from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
-from tests.harness.release.releases import (
-    NEW,
-    RELEASED,
-    V1,
-    Release,
-    ReleaseCluster,
-    switch_release,
-)
-from tests.harness.release.story import run_stories
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster, switch_release
+from tests.harness.release.story import run_story
+from tests.harness.release.third_party import CredentialServer
 from tests.harness.servers.etcd_versions import (
     expect_unlock_refusal,
     require_etcd_version,
@@ -24,15 +18,14 @@ from tests.harness.servers.etcd_versions import (
 pytestmark = pytest.mark.needs_root
 
 
-@pytest.mark.parametrize("earlier", RELEASED, ids=str)
 def test_upgraded_manager_refuses_to_jump_from_etcd_3_4_to_3_6(
-    earlier: Release, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(
         "tests.harness.release.releases.require_etcd", lambda: require_etcd_version("3.4")
     )
     with empty_cluster("etcd") as cluster:
-        site = ReleaseCluster.initialise(cluster, earlier, earlier)
+        site = ReleaseCluster.initialise(cluster, PREVIOUS, PREVIOUS)
         cluster.create_secret("before", b"x")
         (manager,) = cluster.managers
         manager.stop()
@@ -44,23 +37,28 @@ def test_upgraded_manager_refuses_to_jump_from_etcd_3_4_to_3_6(
         assert "before" in site.admin.ok("secret", "ls")
 
 
-def test_cluster_of_release_0_1_0_on_etcd_3_6_upgrades_without_loss(
+def test_cluster_of_previous_release_on_etcd_3_6_upgrades_without_loss(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(
         "tests.harness.release.releases.require_etcd", lambda: require_etcd_version("3.6")
     )
     with empty_cluster("etcd") as cluster:
-        site = ReleaseCluster.initialise(cluster, V1, V1)
-        agent = site.add_agent(V1)
-        run_stories(site, V1, only_changes=True)
-        site.join_manager(V1)
-        site.join_manager(V1)
-        before = inspect_all_objects(site, V1)
+        cluster.manager_flags = CredentialServer(cluster.base).install()
+        site = ReleaseCluster.initialise(cluster, PREVIOUS, PREVIOUS)
+        agent = site.add_agent(PREVIOUS)
+        run_story(site, only_changes=True)
+        site.join_manager(PREVIOUS)
+        site.join_manager(PREVIOUS)
+        before = inspect_all_objects(site)
         for manager in cluster.managers:
             site.restart(manager, NEW)
+        wait_until(
+            lambda: all(each.state() == "serving" for each in cluster.managers), "all serve again"
+        )
         assert site.admin.json("status")["engine"]["version"].startswith("3.6.")
-        assert list(find_regressions(before, inspect_all_objects(site, V1), VOLATILE_FIELDS)) == []
+        changed = list(find_regressions(before, inspect_all_objects(site), VOLATILE_FIELDS))
+        assert changed == [f".status.format is {NEW.store_format} and was {PREVIOUS.store_format}"]
         assert site.admin.json("audit", "verify")["whole"]
         site.admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"after")
         assert agent.read("web", "db-password") == b"after"

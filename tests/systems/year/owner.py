@@ -42,7 +42,7 @@ class Owner:
         self.packages = self._site.home / "packages"
         self.machines, self.applications = {}, []
         self.unlock_key = ""
-        """The key that `setup` printed; empty for earlier releases, which write it to a file."""
+        """The key that `setup` printed."""
         self.typed = []
         """The commands that the administrator has run to handle the current event."""
         packages.download_newest(self.packages)
@@ -120,8 +120,7 @@ class Owner:
         return command.replace("--unlock-key-file -", "--unlock-key-file unlock.key")
 
     def copy_unlock_key(self, target):
-        key = self.unlock_key or self.desk.ok("sudo cat /root/unlock.key")
-        target.ok("umask 077; cat > unlock.key", key.encode())
+        target.ok("umask 077; cat > unlock.key", self.unlock_key.encode())
 
     def configure_manager(self, machine, settings):
         machine.ok("sudo tee -a /etc/strongroom/manager.toml", f"{settings}\n".encode())

@@ -12,14 +12,9 @@ import tomllib
 
 from tests.harness.documentation.how_to_pages import ROOT
 from tests.harness.host.booted import UID
+from tests.harness.release.history import COMMITS, PREVIOUS_VERSION
 
-RELEASES = {
-    "0.4.0": "e9b62155",
-    "0.5.0": "6f64bc6a",
-    "0.6.0": "01b9878f",
-    "0.7.0": "64a77e55",
-    "0.8.0": "3485f0fb",
-}
+PREVIOUS_COMMIT = COMMITS[PREVIOUS_VERSION]
 
 
 def run_git(*words):

@@ -1,35 +1,61 @@
-"""An installation is upgraded and then downgraded, while its application keeps logging in."""
+"""An upgrade of three managers is begun, taken back and then completed, while an application keeps
+logging in.
+"""
+
+import json
 
 import pytest
 
+from strongroom import __version__
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
-from tests.systems.year import packages
-from tests.systems.year.owner import new_owner
+from tests.harness.release.history import PREVIOUS_VERSION
+from tests.systems.year.owner import FIRST_SETUP, new_owner
+from tests.systems.year.packages import PREVIOUS_COMMIT
+from tests.systems.year.test_year import growth_to_three_managers
 
 pytestmark = pytest.mark.needs_root
 
-EARLIER = "0.5.0"
+AGENT_VERSION = "/opt/strongroom/bin/strongroom-agent --version"
 
 
-def an_unfinished_upgrade(owner):
-    owner.install_package(owner.desk)
-    owner.type(owner.desk, SETUP)
-    assert EARLIER not in owner.desk.ok("strongroom --version")
+def upgrade(owner, machine):
+    owner.install_package(machine)
+    owner.type(machine, SETUP)
+    assert __version__ in machine.ok(AGENT_VERSION)
+
+
+def read_format(owner):
+    return json.loads(owner.desk.ok("strongroom status --format json"))["format"]
+
+
+def three_managers_of_the_previous_release(owner):
+    growth_to_three_managers(owner, PREVIOUS_COMMIT)
+
+
+def an_upgrade_of_the_first_manager(owner):
+    upgrade(owner, owner.desk)
 
 
 def the_way_back(owner):
-    owner.install_package(owner.desk, packages.RELEASES[EARLIER])
-    for command in (
-        *read_page_commands("upgrade#prepare-agents-for-060-or-earlier"),
-        *read_page_commands("upgrade#go-back"),
-    ):
+    owner.install_package(owner.desk, PREVIOUS_COMMIT)
+    for command in read_page_commands("upgrade#go-back"):
         owner.type(owner.desk, command)
-    assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
+    assert PREVIOUS_VERSION in owner.desk.ok(AGENT_VERSION)
 
 
-def test_downgrade_causes_no_failed_login_and_keeps_rotated_passwords():
+def an_upgrade_of_all_managers(owner):
+    for machine in owner.machines.values():
+        upgrade(owner, machine)
+
+
+def test_going_back_and_upgrading_again_cause_no_failed_login_and_keep_rotated_passwords():
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES[EARLIER]), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1", PREVIOUS_COMMIT), FIRST_SETUP)
         owner.deploy()
-        owner.live_through(an_unfinished_upgrade)
+        owner.live_through(three_managers_of_the_previous_release)
+        owner.live_through(an_upgrade_of_the_first_manager)
         owner.live_through(the_way_back)
+        assert read_format(owner) < NEWEST_FORMAT
+        owner.live_through(an_upgrade_of_all_managers)
+        assert read_format(owner) == NEWEST_FORMAT

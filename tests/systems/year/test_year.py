@@ -5,6 +5,7 @@ are on a manual page it pointed to. Planned work follows the manual. To run sele
 `EVENTS="a_new_address" make part-year`.
 """
 
+import json
 import os
 import re
 import shutil
@@ -13,8 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from strongroom import __version__
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, SETUP, read_page_commands
 from tests.harness.documentation.pages import read_section
+from tests.harness.release.history import PREVIOUS_VERSION
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 from tests.systems.year.owner import FIRST_SETUP, SECRETS, new_owner
@@ -26,12 +30,15 @@ COMMAND = r"(?m)^  ((?:sudo )?strongroom .*)"
 PAGE = r"docs/how-to/(\S+#[\w-]+)"
 
 
-def an_upgrade(owner, release="0.4.0"):
+def an_upgrade(owner):
     owner.install_package(owner.desk)
-    assert release in owner.desk.ok("strongroom --version")
+    assert PREVIOUS_VERSION in owner.desk.ok("strongroom --version")
     for command in (SETUP, *read_page_commands("upgrade#upgrade-a-cluster")):
         owner.type(owner.desk, command)
-    assert release not in owner.desk.ok("strongroom --version; strongroom node ls --format json")
+    (node,) = json.loads(owner.desk.ok("strongroom node ls --format json"))
+    assert node["agent_version"] == __version__
+    assert __version__ in owner.desk.ok("strongroom --version")
+    assert json.loads(owner.desk.ok("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
 
 def a_second_node(owner):
@@ -128,7 +135,7 @@ def a_new_python(owner):
     owner.judge_from_recovery(m1)
 
 
-def growth_to_three_managers(owner):
+def growth_to_three_managers(owner, commit=None):
     m1 = owner.desk
     m1.ok("strongroom backup create last.backup")
     *on_m1, join = (
@@ -139,7 +146,7 @@ def growth_to_three_managers(owner):
     for command in on_m1:
         owner.type(m1, command)
     for number in (2, 3):
-        machine = owner.add_machine(f"m{number}", f"10.0.0.{number}")
+        machine = owner.add_machine(f"m{number}", f"10.0.0.{number}", commit)
         owner.copy(m1, machine, f"m{number}.token")
         owner.copy_unlock_key(machine)
         owner.type(machine, owner.name_key_file(join.replace("m2", machine.name)))
@@ -227,26 +234,12 @@ def test_installation_survives_a_year_of_upgrades_outages_and_restores():
     assert set(chosen) <= set(names), f"the events are: {' '.join(names)}"
     events = [event for name, event in names.items() if name in chosen]
     with new_owner(days_ago=sum(DAYS.get(event, 0) for event in events)) as owner:
-        release = packages.RELEASES["0.4.0"] if an_upgrade in events else None
-        owner.type(owner.add_machine("m1", "10.0.0.1", release), SETUP if release else FIRST_SETUP)
+        commit = packages.PREVIOUS_COMMIT if an_upgrade in events else None
+        owner.type(owner.add_machine("m1", "10.0.0.1", commit), FIRST_SETUP)
         owner.deploy()
         for event in events:
             owner.live_through(event)
             assert len(owner.typed) <= YEAR[event], owner.typed
-
-
-def test_installation_of_release_0_8_0_keeps_working_after_an_upgrade():
-    """The main test of this module upgrades only from release 0.4.0. Release 0.8.0 has different
-    systemd units and a newer store format, so an upgrade from it needs a separate test.
-    """
-
-    def an_upgrade_from_0_8_0(owner):
-        an_upgrade(owner, "0.8.0")
-
-    with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.8.0"]), SETUP)
-        owner.deploy()
-        owner.live_through(an_upgrade_from_0_8_0)
 
 
 def test_application_can_log_in_after_all_machines_fail_and_a_backup_is_restored():
