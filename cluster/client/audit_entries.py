@@ -1,7 +1,7 @@
 """Prepares audit entries for people, on a terminal and on the web page.
 
 The log is exact but hard to read: it has ids and timestamps, and a quarter of its entries are the
-managers' housekeeping. JSON, pipes and exports do not pass through this module.
+managers' housekeeping. A pipe gets only `describe_changes` from this module.
 """
 
 import re

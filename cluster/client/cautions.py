@@ -59,7 +59,6 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
     """
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
-    keeping = _advise_keeping(response)
     if response.get("read_once") == read_once.PASSWORD:
         yield (
             f"a database or account reads {name} only once, when it is created: unless you set "
@@ -69,12 +68,13 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
         yield (
             f"stored data may depend on the old value of {name}, which its hook revokes, and be "
             "unreadable after the next restart: follow the application's own procedure; see "
-            f"docs/how-to/adopt.md#change-a-credential{keeping}"
+            f"docs/how-to/adopt.md#change-a-credential{_advise_keeping(response)}"
         )
     elif response.get("read_once") == read_once.KEY:
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
-            f"restart: unless you are following the application's own procedure, {undo}{keeping}"
+            f"restart: unless you are following the application's own procedure, {undo}"
+            f"{_advise_keeping(response)}"
         )
 
 
@@ -95,9 +95,7 @@ def of_scheduled_read_once(response: ScheduleChanged) -> Iterator[str]:
 
 
 def _advise_keeping(response: secrets.SecretRotated | RotationStarted | ScheduleChanged) -> str:
-    # Older managers do not send `keep`. The command could then lower it, and destroy values.
-    keep = response.get("keep", read_once.KEEP_FOR_KEYS)
-    return read_once.advise_keeping(response["name"], keep)
+    return read_once.advise_keeping(response["name"], response["keep"])
 
 
 def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
@@ -178,7 +176,7 @@ def has_wiped(exposure: NodeExposure) -> bool:
     The confirmation is stored per file. So the result is False for a node that had no files.
     """
     evicted_at = exposure.get("evicted_at")
-    if evicted_at is None or exposure.get("held", 0):
+    if evicted_at is None or exposure["held"]:
         return False
     return any((row.get("dropped_at") or "") >= evicted_at for row in exposure["receipts"])
 
@@ -187,7 +185,7 @@ def describe_wipe(exposure: NodeExposure) -> str:
     """Return a sentence that says whether an evicted node has deleted its files."""
     if has_wiped(exposure):
         return "its agent reported that it wiped all files"
-    held = exposure.get("held", 0)
+    held = exposure["held"]
     if held == 0:
         return "no file is recorded as still on it; whether its agent wiped any is not known"
     return (

@@ -29,7 +29,7 @@ _TAKES_EITHER: Final = (
     r"|sign-on (rm|show)|status|token)( |$)"
 )
 _QUOTED: Final = r"(?<![^ (])(?:`(?:'[^']*'|[^`'])+`|'strongroom [^']+(?<! )')"
-"""Matches code in backticks, and a command that `as_text` has quoted."""
+"""Matches code in backticks, and a command that `quote_as_text` has quoted."""
 _COMMAND: Final = r"(?:^ *|[|&] |sudo )strongroom((?: (?!-- )(?:'[^']*'|[^\s'|&;<>#()])+)+)"
 """Matches one `strongroom` command of a shell line, up to the next operator of the shell."""
 

@@ -1,8 +1,4 @@
-"""Sorts and formats the problems that `status` finds, for the command line and the web page.
-
-Managers before 0.5.0 describe a problem only in the single text field `why`, which is shown
-unchanged.
-"""
+"""Sorts and formats the problems that `status` finds, for the command line and the web page."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

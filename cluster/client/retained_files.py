@@ -29,8 +29,8 @@ def find_holders(
     for row in listed["lost"]:
         if secret not in {"", row["secret"], row.get("secret_id")}:
             continue
-        for held in row.get("held", []):
-            if node in {"", held["node"]} and service in {"", *held.get("services", [])}:
+        for held in row["held"]:
+            if node in {"", held["node"]} and service in {"", *held["services"]}:
                 holders.setdefault(row["secret"], set()).add(held["node"])
     return holders
 

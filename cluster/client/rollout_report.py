@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from strongroom.cluster.client.output import as_text
 from strongroom.cluster.protocol.api.rollouts import DoubtedTask, Rollout, RolloutProgress
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.plurals import counted
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 
 HIDDEN_SERVICE: Final = "of another team"
@@ -27,9 +27,10 @@ def is_rollback(rollout: Rollout) -> bool:
 
 def describe_reach(progress: RolloutProgress) -> str:
     """Return how many nodes have the change, such as "2 of 3 nodes"."""
-    # Managers of 0.1.0 count tasks only, of which a node may have several.
-    tasks, tasks_reached = progress.get("total", 0), progress.get("reached", 0)
-    total, reached = progress.get("nodes", tasks), progress.get("nodes_reached", tasks_reached)
+    tasks, tasks_reached = progress["total"], progress["reached"]
+    total, reached = progress["nodes"], progress["nodes_reached"]
+    if not total:
+        return "no node"
     nodes = f"{reached} of {counted(total, 'node', separator='')}"
     # A node counts once all its tasks have the change, so "0 nodes" alone would hide those that do.
     if reached < min(total, tasks_reached):
@@ -61,7 +62,7 @@ def list_missing(progress: RolloutProgress) -> list[str]:
         if target.get("state") not in _OVER:
             node = f"{target.get('node')} (service {target.get('service') or HIDDEN_SERVICE})"
             error = target.get("error")
-            named[node] = f"{node}: {as_text(error)}" if error else node
+            named[node] = f"{node}: {quote_as_text(error)}" if error else node
     missing = _shortened(list(named.values()))
     if count := progress.get("taking_up"):
         missing.append(f"{count} of them only until a restart or notification has succeeded")
@@ -70,7 +71,7 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 
 def describe_reason(rollout: Rollout) -> str:
     """Return why a rollout has stopped, or "". The reason quotes the errors of its nodes."""
-    return as_text(rollout.get("reason") or "")
+    return quote_as_text(rollout.get("reason") or "")
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
@@ -205,7 +206,7 @@ def list_not_notified(progress: RolloutProgress) -> list[str]:
     return _shortened(
         [
             f"a notification is outstanding on {task['node']} "
-            f"(service {task['service'] or HIDDEN_SERVICE}): {as_text(task['reason'])}"
+            f"(service {task['service'] or HIDDEN_SERVICE}): {quote_as_text(task['reason'])}"
             for task in progress.get("not_notified", ())
         ]
     )

@@ -216,13 +216,11 @@ def _create(args: Namespace) -> None:
         "links": audit_records,
         "audit_exports": head.exports,
     }
-    what = f"{head.records} records, {audit_records} audit links"
+    what = f"{head.records} records, {audit_records} audit records"
     if head.base:
-        what = f"{head.records} of {head.listed} records, {audit_records} new audit links"
+        what = f"{head.records} of {head.listed} records, {audit_records} new audit records"
     if head.exports:
         what += f", {counted(head.exports, 'audit export', separator='')}"
-    if output.is_for_people(args):
-        what = what.replace("audit links", "audit records")
     kind = "increment" if head.base else "backup"
     if name == "-":
         output.note(f"{kind} of {shown['as_of']} written: {what}")

@@ -14,7 +14,6 @@ from strongroom.cluster.client.output import cell, print_json, print_result, say
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import (
     REVERTED_PAGE,
-    Conflict,
     InvalidRequest,
     NotFound,
     PermissionDenied,
@@ -159,15 +158,16 @@ def _list(args: Namespace, connection: Connection) -> None:
     has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
     if found.get("paused") and not has_started:
         _explain_pause(found)
-    advise_on_old_passwords(found.get("old_passwords", []))
+    advise_on_old_passwords(found["old_passwords"])
 
 
 def _explain_pause(found: api.LostList) -> None:
-    until = "a node of the backup is admitted, and the others are admitted or removed"
-    if waiting := found.get("waiting"):
-        until += f" (still waiting: {', '.join(waiting)})"
-    elif "waiting" in found:  # older managers lack the field
-        until = "the nodes of the backup have reconnected"
+    until = "the nodes of the backup have reconnected"
+    if waiting := found["waiting"]:
+        until = (
+            "a node of the backup is admitted, and the others are admitted or removed "
+            f"(still waiting: {', '.join(waiting)})"
+        )
     warn(
         f"schedules and hooks are paused until {until}; if none of them returns and this is not a "
         "drill, pass --resume"
@@ -176,8 +176,6 @@ def _explain_pause(found: api.LostList) -> None:
 
 def _list_new(args: Namespace, connection: Connection) -> None:
     found = connection.send(api.list_lost_versions())
-    if "new" not in found:
-        raise Conflict("this manager cannot show what nodes would newly get; upgrade it first")
     print_rows(args, found["new"], _NEW, exact=True)
     _explain_new(found)
     if not found["waiting"]:
@@ -185,8 +183,8 @@ def _list_new(args: Namespace, connection: Connection) -> None:
 
 
 def _explain_new(found: api.LostList) -> None:
-    receivers = {row["node"] for row in found.get("new", [])}
-    if unchanged := [name for name in found.get("waiting", []) if name not in receivers]:
+    receivers = {row["node"] for row in found["new"]}
+    if unchanged := [name for name in found["waiting"] if name not in receivers]:
         warn(f"these nodes would get nothing new if admitted now: {', '.join(unchanged)}")
     if receivers:
         warn(
@@ -203,14 +201,14 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
     lines = []
     for row in rows:
         name = row["secret"] + (" (config)" if row.get("config") else "")
-        nodes = cell(row["nodes"]) + ("" if _is_held(row) else " (no longer held)")
+        nodes = cell(row["nodes"]) + ("" if row["held"] else " (no longer held)")
         places: list[tuple[object, object, object]] = [
             (
                 held["version"],
                 held["node"] + ("" if held["admitted"] else " (not admitted)"),
                 held["services"],
             )
-            for held in row.get("held", [])
+            for held in row["held"]
         ] or [(row["versions"], nodes, "")]
         lines += [
             [name, *map(cell, place), row["outcome"], cell(row["detail"])] for place in places
@@ -219,10 +217,6 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
     print_rows(
         args, by_heading, [(heading, itemgetter(heading)) for heading in _HEADINGS], exact=True
     )
-
-
-def _is_held(row: api.LostSecret) -> bool:
-    return row.get("held") != []  # older managers lack the field
 
 
 def _discard(args: Namespace, connection: Connection) -> None:
@@ -234,7 +228,7 @@ def _discard(args: Namespace, connection: Connection) -> None:
     for row in result["discarded"]:
         line = f"discarded {row['secret']} {cell(row['versions'])} on {cell(row['nodes'])}"
         say(row["secret"] if args.quiet else line)
-    held = filter(_is_held, result["discarded"])
+    held = (row for row in result["discarded"] if row["held"])
     if older := [row["secret"] for row in held if row["outcome"] == _MUST_ROTATE]:
         warn(
             f"tasks go back to the store's value of {', '.join(older)}; if a database or another "

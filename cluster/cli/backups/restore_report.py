@@ -61,7 +61,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
     # STRONGROOM_CONTEXT would override `context use`.
     if settings.context in {None, context} and not ContextFiles(settings).is_default(context):
         commands.show(["context", "use", context])
-    commands.show_rights(result.get("rights", []))
+    commands.show_rights(result["rights"])
     if args.new_authorities:
         _print_trust_steps(commands, result)
     else:
@@ -73,7 +73,7 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
 
     If the admins may be locked out, the suggested commands are for root and use `admin_socket`.
     """
-    rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
+    rights, nodes = review["rights"], review["waiting_nodes"]
     if operators := ", ".join(review["operators"]):
         which = "the admitted" if nodes else "all"
         say(f"these operators still have access, as do {which} nodes: {operators}")

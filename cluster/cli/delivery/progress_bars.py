@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.client.output import as_text
 from strongroom.cluster.protocol.api import rollouts as api
+from strongroom.cluster.protocol.printable import quote_as_text
 
 BAR: Final = 20
 _SHARE: Final = {"pending": 0.0, "released": 0.5}
@@ -51,7 +51,7 @@ def _draw_bar(target: api.RolloutTarget) -> str:
 
 def _describe_state(target: api.RolloutTarget) -> str:
     error = target.get("error")
-    return f"{target.get('state')}: {as_text(error)}" if error else str(target.get("state"))
+    return f"{target.get('state')}: {quote_as_text(error)}" if error else str(target.get("state"))
 
 
 def _rank(state: str) -> int:

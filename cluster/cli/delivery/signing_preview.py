@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.cluster_flag import add_flag
-from strongroom.cluster.client.output import as_text, cell, print_json, say
+from strongroom.cluster.client.output import cell, print_json, say
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.printable import printable, quote_as_text
 
 NO_IMPACT: Final = "by the nodes' last reports, no running container has an affected image"
 
@@ -29,7 +29,7 @@ def describe_impact(preview: api.Impact) -> list[str]:
     If the operator is not allowed to see a service, it is counted but not named.
     """
     lines = [line for service in preview["services"] for line in _describe_service(service)]
-    if hidden := preview.get("hidden_services", 0):
+    if hidden := preview["hidden_services"]:
         lines.append(f"services that you may not view are affected too: {hidden}")
     return lines
 
@@ -39,7 +39,7 @@ def _describe_service(service: api.AffectedService) -> Iterator[str]:
     for container in service["containers"]:
         outcome = "loses its files" if container.get("loses_files") else "may lose its files"
         reason = "" if container.get("loses_files") else " (its node did not report the image)"
-        yield as_text(
+        yield quote_as_text(
             f"service {name}: container {cell(container.get('container'))} "
             f"on {cell(container.get('node'))} "
             f"{outcome} in volume {cell(container.get('volume'))}{reason}"

@@ -218,8 +218,8 @@ def _undoing_flags(before: _Levels, after: _Levels) -> list[str]:
 
 
 def _warn_of_groups(args: Namespace, team: api.Team) -> None:
-    # The change is made, so nothing here may fail the command. Without a directory, and from an
-    # older manager, the response is NotFound.
+    # The change is made, so nothing here may fail the command. Without a directory, the response is
+    # NotFound.
     with suppress(errors.ClusterError):
         for group in dict(args.group):
             if group in team["groups"]:

@@ -106,7 +106,7 @@ def _list_others(fields: Mapping[str, Any]) -> Iterator[tuple[str, Value]]:
         "placement-pref": " then ".join(fields.get("placement_prefs", ())),
     }
     for part, body in _PARTS.items():
-        # Every service has an update policy, but managers of 0.1.0 may not show one.
+        # A draft without an update policy has the default one.
         if (given := fields.get(part)) is not None or body is service_specs.UpdateDraft:
             complete = body(**given or {})
             values |= {f"{part}_{name}": getattr(complete, name) for name in body.__annotations__}

@@ -169,7 +169,7 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
         references=references, constraints=[*distinct.values()]
     ).over(given)
     if args.placement_pref_add or args.placement_pref_rm:
-        present = args.placement_pref or spec.get("placement_prefs", [])
+        present = args.placement_pref or spec["placement_prefs"]
         staying = _without(present, args.placement_pref_rm, name, "placement preference")
         preferences = [*dict.fromkeys((*staying, *args.placement_pref_add))]
         changes = service_specs.ServiceDraft(placement_prefs=preferences).over(changes)

@@ -8,9 +8,10 @@ from strongroom.cluster.cli.delivery.exposure import print_files
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.layouts import Columns
-from strongroom.cluster.client.output import as_text, cell, is_for_people, print_json, say
+from strongroom.cluster.client.output import cell, is_for_people, print_json, say
 from strongroom.cluster.client.task_report import describe_state
 from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.task_states import LEAST_LOADED
 
 
@@ -42,6 +43,12 @@ class _Row(TypedDict, total=False):
     volumes: list[api.Volume]
 
 
+def _quote_reason(row: _Row) -> str:
+    """Return why a task has moved, which may quote its node, or our advice if it has no node."""
+    reason = row.get("reason") or ""
+    return quote_as_text(reason) if row.get("node") else reason
+
+
 _COLUMNS: Final[Columns[_Row]] = (
     ("SERVICE", lambda row: row.get("service")),
     ("NODE", lambda row: row.get("node")),
@@ -54,7 +61,7 @@ _COLUMNS: Final[Columns[_Row]] = (
     ("SINCE", lambda row: row.get("since")),
     ("HEALTH", lambda row: row.get("health")),
     ("ERROR", lambda row: row.get("error")),
-    ("REASON", lambda row: row.get("reason")),
+    ("REASON", _quote_reason),
 )
 
 
@@ -90,6 +97,7 @@ def show_tasks(args: Namespace) -> int:
             rows,
             columns,
             lambda row: (row.get("node"), row.get("volumes"), row.get("error")),
+            last=[("STATE", _get_state)],
             for_people=(
                 ("NODE", _describe_node),
                 ("NODE STATE", lambda _row: None),
@@ -105,11 +113,8 @@ def _get_state(row: _Row) -> str | None:
 
 
 def _describe_reason(row: _Row) -> str:
-    """Return why a task has moved, which may quote its node, or our advice if it has no node."""
-    reason = row.get("reason") or ""
-    if reason == LEAST_LOADED:
-        return ""  # the usual case explains nothing, and beside an error it would seem its cause
-    return as_text(reason) if row.get("node") else reason
+    # The usual case explains nothing, and beside an error it would seem its cause.
+    return "" if row.get("reason") == LEAST_LOADED else _quote_reason(row)
 
 
 def _describe_node(row: _Row) -> str | None:
@@ -135,7 +140,7 @@ def _all_tasks(response: api.TaskList) -> list[api.Task]:
         _not_placed(blocked[0]) for node_id, blocked in by_node.items() if node_id not in placed
     ]
     tasks = [
-        _add_blocked(task, by_node.get(task.get("node_id", ""), []))
+        _add_blocked(task, by_node.get(task["node_id"], []))
         for task in (*response["tasks"], *others)
     ]
     return [*tasks, *response["ended"]]

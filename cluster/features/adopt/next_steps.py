@@ -27,7 +27,7 @@ class NextSteps:
     """The user's next steps, both as sentences and as commands to copy."""
 
     sentences: list[str] = field(default_factory=list)
-    """The steps for JSON and piped output. Scripts read them, so the wording is fixed."""
+    """The steps as JSON and a pipe list them, under the key `next`."""
     commands: list[tuple[str, str]] = field(default_factory=list)
     """The steps as (purpose, command) pairs."""
 

@@ -4,8 +4,9 @@ import time
 
 from strongroom.cluster.cli.shared.arguments import DEFAULT_TIMEOUT_S
 from strongroom.cluster.client.connection import PAUSE_S, Connection
-from strongroom.cluster.client.output import ExitCode, announcing_delay, as_text, complain, say
+from strongroom.cluster.client.output import ExitCode, announcing_delay, complain, say
 from strongroom.cluster.protocol.api import services as api
+from strongroom.cluster.protocol.printable import quote_as_text
 
 
 @announcing_delay("the files to reach the node")
@@ -68,4 +69,4 @@ def _describe_obstacle(response: api.TaskList, here: api.Task | None, node: str)
         )
     if here.get("node_state") != "ready":
         return f"the node is {here.get('node_state')}; is strongroom-agent running?"
-    return as_text(here.get("error") or "") or "see `strongroom service ps`"
+    return quote_as_text(here.get("error") or "") or "see `strongroom service ps`"

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TextIO
 
 from strongroom.cluster.cli.shared import arguments
+from strongroom.cluster.client.audit_entries import describe_changes
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -377,7 +378,9 @@ def _columns(entry: api.AuditLogEntry) -> list[str]:
         columns.append(f"({entry['detail']})")
     if entry.get("request_id"):
         columns.append(f"[{entry['request_id']}]")
-    return columns
+    if entry.get("address"):
+        columns.append(f"from {entry['address']}")
+    return [*columns, *describe_changes(entry)]
 
 
 def _verify(args: Namespace) -> int:
@@ -398,12 +401,10 @@ def _verify(args: Namespace) -> int:
         from strongroom.cluster.features.audit_reports.terminal_lines import print_verdict
 
         compared = "" if file is None else _describe_comparison(verdict)
-        print_verdict(
-            verdict, compared.replace("with 1 chains", "with 1 chain"), _prepare_names(args)
-        )
+        print_verdict(verdict, compared, _prepare_names(args))
     else:
         chains = verdict["chains"]
-        say(f"chains       {len(chains)} with {cell(verdict.get('links'))} links")
+        say(f"chains       {len(chains)} with {counted(verdict['links'], 'link', separator='')}")
         say(f"records      {cell(verdict.get('records'))} compared with them")
         say(f"checkpoint   {_checkpoint_line(verdict.get('checkpoint'))}")
         if file is not None:
@@ -557,7 +558,7 @@ def _describe_comparison(verdict: api.AuditVerdict) -> str:
     """Return one line that describes the signed checkpoint used in a verification."""
     found = verdict["compared"]
     words = (
-        f"with {cell(found.get('chains'))} chains, signed by manager "
+        f"with {counted(found['chains'], 'chain')}, signed by manager "
         f"{cell(found.get('manager_id'))} at {cell(found.get('at'))}"
     )
     if found.get("former_authority") is True:

@@ -139,6 +139,8 @@ def _manager(status: api.LocalStatus) -> Check:
         return Check("manager", Strength.SECURE, "serving")
     if state == "serving":
         return Check("manager", Strength.INSECURE, f"serving, but not ready: {reason}")
+    if state == "waiting":
+        return Check("manager", Strength.WEAK, status["step"])
     hint = "; run `strongroom unlock` on it" if state == "locked" else ""
     return Check("manager", Strength.WEAK, f"{state}{hint}")
 

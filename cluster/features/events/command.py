@@ -20,6 +20,7 @@ from strongroom.cluster.client.output import cell, is_for_people, say, warn
 from strongroom.cluster.protocol.api.events import EventLine, follow_events
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage, Unavailable
 from strongroom.cluster.protocol.parsing import duration_s, moment
+from strongroom.cluster.protocol.printable import quote_as_text
 
 if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.managers import Manager
@@ -190,4 +191,4 @@ def _format_event(event: EventLine) -> str:
         f"by {by}",
         f"({', '.join([cell(event.get('cause')), *changes])})",
     ]
-    return " ".join(words)
+    return quote_as_text(" ".join(words))

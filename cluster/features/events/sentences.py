@@ -5,9 +5,10 @@ from typing import Final
 
 from strongroom.cluster.client import readable
 from strongroom.cluster.client.manager_names import ManagerNames
-from strongroom.cluster.client.output import as_text, cell
+from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
+from strongroom.cluster.protocol.printable import quote_as_text
 
 _NO_TIME: Final = " " * len("2026-01-01 00:00:00")
 """Blanks that fill the time column for an event without a timestamp.
@@ -24,7 +25,7 @@ def print_event(event: EventLine, names: ManagerNames) -> None:
     if by := event.get("by"):
         sentence += f" by {names.insert_names(readable.who(by))}"
     if changes := ", ".join(_describe_changes(event.get("attributes", {}))):
-        sentence += f": {as_text(changes)}"
+        sentence += f": {quote_as_text(changes)}"
     how = f"({cause})" if cause and cause != f"{kind}.{action}" else ""
     time = readable.exact_time(event.get("at") or _NO_TIME)
     write_wrapped(sentence, Span(how, Tone.FAINT), first=Span(f"{time}  ", Tone.FAINT))
