@@ -138,11 +138,6 @@ class AssignmentState:
         keys = (mounted - self.unreadable).union(self._staged.values)
         return tuple(sorted(keys, key=lambda key: (key.secret_id, key.version)))
 
-    def names(self) -> dict[str, str]:
-        """Return the names of the secrets that the node has, by id."""
-        files = (file for service in self.desired.values() for file in service.files)
-        return {file.secret_id: file.name for file in files if not file.config}
-
     def inventory(self) -> list[wire.HeldFile]:
         """Return the node's mounted files, plus the files wiped because their lease expired."""
         services = filter(None, map(self._find_with_lapsed, sorted(self._in_place)))

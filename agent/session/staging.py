@@ -1,8 +1,7 @@
 """Buffers encrypted secret values until they are written to a mount, within a memory limit.
 
 When the buffer is full, values are dropped, and only their sizes are remembered. That is rare,
-because managers send values in small batches. But older managers send all values at once. Values
-also pile up while their services keep failing.
+because managers send values in small batches. But values pile up while their services keep failing.
 
 This module must not decrypt a value or do any IO.
 """
@@ -29,8 +28,8 @@ class StagedValues:
         self.unwanted: set[VersionKey] = set()
         """The secret versions that the agent has dropped and does not want for now.
 
-        Only suspended services, which get no updates at present, need these versions. Managers of
-        older releases resend them anyway.
+        Only suspended services, which get no updates at present, need these versions. A manager may
+        resend them anyway.
         """
         self._leftover: frozenset[VersionKey] = frozenset()
         """The secret versions that were still buffered after the last update of the mounts."""

@@ -27,7 +27,6 @@ class Code(StrEnum):
     ETCD_STALE_READS = auto()
     ETCD_UNTESTED = auto()
     ETCD_UPGRADE_UNFINISHED = auto()
-    UPGRADE_UNFINISHED = auto()
     # Keys and backups.
     UNLOCK_KEY_ON_DISK = auto()
     UNLOCK_KEY_INVALID = auto()
@@ -50,6 +49,7 @@ class Code(StrEnum):
     RIGHTS_AWAIT_ADMISSION = auto()
     # Nodes.
     NODE_DOWN = auto()
+    NODE_AGENT_TOO_OLD = auto()
     NODE_ACKNOWLEDGES_NOTHING = auto()
     NODE_CLONED = auto()
     NODE_MOUNTS_WEAK = auto()

@@ -2,15 +2,14 @@
 
 The more services a node has, the larger these messages are:
 
-- A manager sends the node's assignments in a Snapshot or Delta. It splits the message only if the
-  agent has announced `wire.PARTS`. The agent applies nothing until all parts have arrived.
-- An agent reports its results in an Ack. Each part is an ordinary Ack, so managers of all releases
-  accept the parts.
+- A manager sends the node's assignments in a Snapshot or Delta. The agent applies nothing until
+  all parts have arrived.
+- An agent reports its results in an Ack. Each part is an ordinary Ack.
 
 Source: docs/design/internals.md#large-assignments.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
 import msgspec
@@ -68,22 +67,13 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
     ]
 
 
-def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> list[wire.Held]:
+def split_held(held: Iterable[wire.VersionKey]) -> list[wire.Held]:
     """Return the Held messages that tell a manager which versions a node already has.
-
-    `held` lists the versions. `names` maps secret ids to secret names.
 
     A long list takes several messages. It is safe to send only the first: the manager then just
     resends values that the node already has.
     """
-
-    def size_of(key: wire.VersionKey) -> int:
-        return encoded_bytes(key) + encoded_bytes((key.secret_id, names.get(key.secret_id, "")))
-
-    return [
-        wire.Held(group, {k.secret_id: names[k.secret_id] for k in group if k.secret_id in names})
-        for group in _group(held, size_of, _HELD_BYTES)
-    ]
+    return [wire.Held(group) for group in _group(held, encoded_bytes, _HELD_BYTES)]
 
 
 def split_inventory(

@@ -6,9 +6,10 @@ Snapshot or Delta needs. The agent confirms each Snapshot or Delta with an Ack. 
 missed a Delta, it sends Resync and gets a Snapshot.
 
 The order of fields is part of the wire format. `FORMAT` is the format's version, and Hello lists
-the versions that the agent supports. A *capability* is the name of a feature that older releases
-lack. The agent lists its capabilities in Hello, and the manager in Welcome. A newer type of message
-is sent only to a peer that listed it. Reference: docs/reference/formats.md#session.
+the versions that the agent supports. A *capability* is the name of a feature of the protocol. The
+agent lists its capabilities in Hello, and the manager in Welcome. During an upgrade, either side
+may be of release 0.9.0, which turns off what its peer does not announce. So both messages also
+announce features that this release takes for granted. Reference: docs/reference/formats.md#session.
 """
 
 from enum import StrEnum
@@ -40,34 +41,20 @@ NOT_ASKED: Final = "not asked: "
 """The prefix of `HealthReport.detail` when the node is not allowed to run the health check."""
 REQUEST_IDS: Final = 128
 """The maximum number of API request ids in a Snapshot or Delta. The agent logs these ids."""
-PARTS: Final = "parts"
-"""The capability to receive a large message in several parts.
+AGENT_CAPABILITIES: Final = ("parts", "inventory", "use", "majority")
+"""What a manager relies on in every agent. It refuses an agent whose Hello lacks any of these.
 
-Parts sent to an agent are ManifestPart messages. Parts sent to a manager are Held messages.
+They stand for ManifestPart, InventoryRequest, UseRequest and MajorityState, and for obeying the
+fields `retained` and `kept` of a ServiceAssignment.
 """
 SIGNED_IMAGES: Final = "signed-images"
 """The capability that an agent announces if it enforces image signing policies."""
-ENGINE_REPORTS: Final = "engine-reports"
-"""The capability that a manager announces if it accepts EngineReport messages."""
-INVENTORY: Final = "inventory"
-"""The capability of an agent to preserve the versions that a restored backup lacks.
+MANAGER_CAPABILITIES: Final = ("parts", "engine-reports", "use", "majority", "notices", "last-good")
+"""What a manager announces in Welcome.
 
-Such an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`.
+This release's agent does not read the list. An agent of 0.9.0 or earlier does, and would otherwise
+withhold its reports on containers, on the use of files and on restarts.
 """
-USE: Final = "use"
-"""The capability to exchange UseRequest and UseReport, about which files are still in use.
-
-An agent with this capability also obeys `ServiceAssignment.kept`.
-"""
-MAJORITY: Final = "majority"
-"""The capability for MajorityState messages, which tell an agent if its manager has a quorum."""
-NOTICES: Final = "notices"
-"""The capability of a manager to recognise progress texts in `OnChangeResult.error`.
-
-An older manager treats any text there as a failure, even if a restart is merely under way.
-"""
-LAST_GOOD: Final = "last-good"
-"""The capability of a manager to recognise the notice `NOT_RUN`, which is no failure."""
 MAX_INVENTORY_PARTS: Final = 128
 """The maximum number of Inventory messages in response to one InventoryRequest."""
 MAX_BLOCKED_CONTAINERS: Final = 64
@@ -261,7 +248,7 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     After a restore, this protects the versions that the node has but the backup lacks.
     """
     labels: tuple[str, ...] = ()
-    """The service's labels, each as `KEY=VALUE`. Managers up to release 0.2.0 omit them."""
+    """The service's labels, each as `KEY=VALUE`."""
     kept: tuple[FormerTaskVersion, ...] = ()
     """The secret versions that the node may keep although the service's task has moved away.
 
@@ -304,29 +291,18 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     envelope_keys: tuple[EnvelopeKey, ...] = ()
     """The agent's public keys for encrypting secret values. At least one key is required."""
     knows_ids: bool = False
-    """Whether the agent can look up its machine's accounts, by id and by name.
-
-    The fields `own_ids` and `account` of a ServiceAssignment depend on that.
-    """
+    """Always true. Otherwise a manager of 0.9.0 withholds services that run as an account."""
     renders: bool = False
-    """Whether the agent renders templates; an older agent would write them unrendered."""
+    """Always true. Otherwise a manager of 0.9.0 withholds services with templates."""
     renews_early: bool = False
-    """Whether the agent accepts RenewEarly. An older agent would disconnect on that message."""
-    names: dict[str, str] = msgspec.field(default_factory=dict)
-    """Maps the id of each secret in `held` to the secret's name.
-
-    Configs are not included. Managers of release 0.1.0 ignore this field.
-    """
+    """Always true. Otherwise a manager of 0.9.0 sends no RenewEarly."""
     capabilities: tuple[str, ...] = ()
-    """The names of the optional protocol features that the agent supports, such as `PARTS`.
+    """`AGENT_CAPABILITIES`, `templates.CAPABILITIES`, and `SIGNED_IMAGES` if it applies.
 
-    They cover the features added after release 0.2.0. A manager ignores unknown names.
+    A manager ignores unknown names.
     """
     held_parts: int = 0
-    """How many `Held` messages follow with the versions that did not fit into `held`.
-
-    The agent sends them only if the manager has the capability `PARTS`.
-    """
+    """How many `Held` messages follow with the versions that did not fit into `held`."""
     size_bytes: int = 0
     """The size of each service's tmpfs. It is 0 if the sizes vary, as with given volumes."""
     assignments_bytes: int = 0
@@ -340,7 +316,8 @@ class Held(msgspec.Struct, frozen=True, tag="held"):
     """Continues a Hello's list of the versions that the agent holds, if the list is too long."""
 
     held: tuple[VersionKey, ...]
-    names: dict[str, str]
+    names: dict[str, str] = {}
+    """Always empty. A manager of 0.9.0 cannot decode the message without this field."""
 
 
 class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -354,7 +331,7 @@ class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
     target: str
     config: bool
     is_lapsed: bool = False
-    """Whether the file was wiped because its lease expired. Release 0.3.0 ignores this field."""
+    """Whether the file was wiped because its lease expired."""
 
 
 class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):
@@ -383,14 +360,11 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     spec_number: int = 0
     """The `spec_number` of the ServiceAssignment that this result is about."""
     warning: str = ""
-    """Why the next update of the files will fail, although this update succeeded.
-
-    Normally empty. Managers of release 0.1.0 ignore this field.
-    """
+    """Why the next update of the files will fail, although this update succeeded."""
     notice: str | None = None
     """Why the service's programs do not use the new files yet, such as a pending restart.
 
-    Agents up to release 0.3.0 do not send this field, so it is None.
+    None leaves the stored notice as it is.
     """
     fixed_programs: dict[str, tuple[str, ...]] = {}
     """The programs that have secrets in their environment, and that no rotation restarts.
@@ -441,10 +415,7 @@ class HealthReport(msgspec.Struct, frozen=True, tag="health"):
 
 
 class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
-    """An agent's report on whether a service's programs were notified of new files.
-
-    Sent only if `Welcome.on_change_results` is true, since an unknown message ends the session.
-    """
+    """An agent's report on whether a service's programs were notified of new files."""
 
     service_id: str
     mounted: tuple[VersionKey, ...]
@@ -496,8 +467,7 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
     """An agent's list of the container volumes that have a service's files.
 
-    It is sent whenever the volumes or their containers change. `Welcome.on_change_results` must be
-    true, because older managers do not know this message and would end the session.
+    It is sent whenever the volumes or their containers change.
     """
 
     service_id: str
@@ -519,8 +489,7 @@ class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
     """An agent's report on its container engine, such as Docker.
 
     `held` lists the containers that cannot start until they get their files. The agent sends the
-    report once in each session, and again whenever the list changes. The manager must have the
-    capability `ENGINE_REPORTS`.
+    report once in each session, and again whenever the list changes.
     """
 
     held: tuple[BlockedContainer, ...] = ()
@@ -552,7 +521,7 @@ class UseReport(msgspec.Struct, frozen=True, tag="use"):
     """An agent's response to a UseRequest: which services' files are still in use.
 
     `number` repeats the latest request's number (0 if there was none). The agent resends the report
-    whenever it changes. The manager must have the capability `USE`.
+    whenever it changes.
     """
 
     number: int
@@ -610,8 +579,7 @@ class LeaseRequest(msgspec.Struct, frozen=True, tag="lease?"):
 class InventoryRequest(msgspec.Struct, frozen=True, tag="inventory?"):
     """Asks an agent to list its mounted files, after a restore.
 
-    The manager sends this before its Welcome or Refusal. The agent must have the capability
-    `INVENTORY`.
+    The manager sends this before its Welcome or Refusal.
     """
 
 
@@ -629,12 +597,9 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     suite: str
     """The algorithm of the key in `Hello.envelope_keys` with which the manager encrypts values."""
     on_change_results: bool = False
-    """Whether the manager accepts OnChangeResult and VolumeReport."""
+    """Always true. Otherwise an agent of 0.9.0 sends no OnChangeResult or VolumeReport."""
     capabilities: tuple[str, ...] = ()
-    """The names of the optional protocol features that the manager supports, such as `PARTS`.
-
-    They cover the features added after release 0.2.0. An agent ignores unknown names.
-    """
+    """Always `MANAGER_CAPABILITIES`."""
 
 
 class Managers(msgspec.Struct, frozen=True, tag="managers"):
@@ -755,7 +720,7 @@ class LogRequest(msgspec.Struct, frozen=True, tag="logs?"):
 class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
     """Asks the agent to report whether the files of the services in `service_ids` are in use.
 
-    It replaces any earlier UseRequest, and is sent only to an agent with the capability `USE`.
+    It replaces any earlier UseRequest.
     """
 
     number: int

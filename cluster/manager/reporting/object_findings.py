@@ -40,7 +40,7 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
-from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
+from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, task_id
 from strongroom.cluster.store.view import View
@@ -62,6 +62,10 @@ _TRUST: Final = (
 _FIND_MANAGER: Final = (
     "see `strongroom node ls`; if the managers have new addresses, run `sudo strongroom setup "
     "--manager HOST` on the node"
+)
+_UPGRADE_AGENT: Final = (
+    "upgrade the agent: install the managers' release on the node, and restart the agent, as in "
+    "docs/how-to/upgrade.md"
 )
 _COMPARE_CLOCKS: Final = "compare the clocks of the node and the managers, and read the agent's log"
 _WEAK_POINTS: Final = {
@@ -332,6 +336,12 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
     nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
     # A node that waits because it is ahead of the store has its own finding, in `backup.lost`.
     down = [node for node in nodes if _is_absent(view, node) and not get_open_report(view, node)]
+    # So has a node whose agent is refused, unless it also needs admission or a new certificate.
+    down = [
+        node
+        for node in down
+        if node.waits or _has_expired(view, node, now) or _get_refused_status(view, node) is None
+    ]
     needs_token = any(node.waits and has_former_certificate(view, node) for node in down)
     for waits, what, step in (
         (False, "nodes down", _advise_on_expired(view, down, now) or _FIND_MANAGER),
@@ -355,6 +365,38 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
             yield findings.unhealthy(code, f"{what}: {len(names)}", step=findings.ASK_AN_ADMIN)
 
 
+def agents_too_old(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield one finding that names the nodes whose agents are refused as too old."""
+    versions = {
+        stored.record.name: quote_as_text(status.agent_version) or "an unknown version"
+        for stored in view.nodes.values()
+        if stored.record.revoked_at is None and (status := _get_refused_status(view, stored.record))
+    }
+    if not versions:
+        return
+    problem = f"nodes that are refused because their agents are too old: {len(versions)}"
+    if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+        yield findings.unhealthy(Code.NODE_AGENT_TOO_OLD, problem, step=findings.ASK_AN_ADMIN)
+        return
+    names = sorted(versions)
+    named = join_first([f"{name} with {versions[name]}" for name in names], MAX_NAMED)
+    yield findings.unhealthy(
+        Code.NODE_AGENT_TOO_OLD,
+        f"{problem} ({named})",
+        *(findings.about("node", name) for name in names[:MAX_NAMED]),
+        step=_UPGRADE_AGENT,
+    )
+
+
+def _get_refused_status(view: View, node: NodeRecord) -> NodeStatusRecord | None:
+    status = view.node_statuses.get(node.id)
+    return status.record if status is not None and status.record.is_agent_too_old else None
+
+
+def _has_expired(view: View, node: NodeRecord, now: datetime) -> bool:
+    return not is_within_grace(view.cluster[CLUSTER_ID].record, node.not_after, now)
+
+
 def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str:
     """Return advice for nodes whose certificates expired too long ago to be renewed.
 
@@ -363,7 +405,7 @@ def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str
     expired = {
         node.name: node.not_after
         for node in down
-        if not (node.waits or is_within_grace(view.cluster[CLUSTER_ID].record, node.not_after, now))
+        if not node.waits and _has_expired(view, node, now)
     }
     if not expired:
         return ""

@@ -61,12 +61,9 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     It is empty if no rotation was running.
     """
     created_by: str = ""
-    """The operator who created the node's join token. Added in store format 3."""
+    """The operator who created the node's join token."""
     reserved_for: tuple[str, ...] = ()
-    """If set, the node takes only services with one of these labels (`KEY=VALUE`).
-
-    Added in store format 3.
-    """
+    """If set, the node takes only services with one of these labels (`KEY=VALUE`)."""
 
     @property
     def waits(self) -> bool:
@@ -90,10 +87,7 @@ class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     """The secret's name as the node reported it; empty if the agent has release 0.1.0."""
     services: tuple[str, ...] = ()
-    """The names of some of the node's services that have the lost version.
-
-    Added in store format 3.
-    """
+    """The names of some of the node's services that have the lost version."""
     config: bool = False
     is_dropped: bool = False
     """Whether the node has since removed the version.
@@ -146,9 +140,9 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """How well the node's mounts protect secrets, by the agent's own test: "secure" or "weak"."""
     boot_id: str = ""
     agent: str = ""
-    """A digest that identifies the running agent process; empty in store format 1."""
+    """A digest that identifies the running agent process."""
     serial: str = ""
-    """The serial number of the agent's certificate in this session; empty in store format 1."""
+    """The serial number of the agent's certificate in this session."""
     rival: str = ""
     """Set if a second agent has connected as this node, for example from a cloned machine.
 
@@ -159,18 +153,14 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     unacknowledged_since: float | None = None
     """Since when the manager has been waiting for the agent to acknowledge an update.
 
-    None unless the acknowledgement is overdue. Added in store format 3.
+    None unless the acknowledgement is overdue.
     """
     engine: EngineState | None = None
-    """What the agent last reported of its container engine in this session.
-
-    Added in store format 3.
-    """
+    """What the agent last reported of its container engine in this session."""
     checks_images: bool | None = None
-    """Whether the agent enforces image signing policies; None if that is not recorded yet.
-
-    Added in store format 3.
-    """
+    """Whether the agent enforces image signing policies; None if that is not recorded yet."""
+    is_agent_too_old: bool = False
+    """Whether the managers have refused the agent of `agent_version` since the last session."""
 
 
 class OperatorRole(StrEnum):
@@ -180,10 +170,7 @@ class OperatorRole(StrEnum):
     DEPLOYER = "deployer"
     AUDITOR = "auditor"
     BACKUP = "backup"
-    """The role of an operator who takes backups.
-
-    This role and `MEMBER` need store format 2, because release 0.1.0 cannot decode them.
-    """
+    """The role of an operator who takes backups."""
     MEMBER = "member"
     """An operator who has only the rights that their teams grant."""
 
@@ -237,10 +224,7 @@ class TakenIdToken(msgspec.Struct, frozen=True):
 
 
 NOT_ADMITTED = 0.0
-"""A special value of `removed_at`: the operator is waiting to be admitted after a restore.
-
-Older managers read any `removed_at` as a removal, so they refuse the operator too.
-"""
+"""A special value of `removed_at`: the operator is waiting to be admitted after a restore."""
 
 
 class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -272,14 +256,10 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     created_by: str = ""
     """The name of the operator who created this account.
 
-    Sign-on creates accounts automatically. They are attributed to whoever configured sign-on. Added
-    in store format 3.
+    Sign-on creates accounts automatically. They are attributed to whoever configured sign-on.
     """
     claim: NameClaim | None = None
-    """The ID token claim that gave the operator's name at the last sign-on.
-
-    Added in store format 3.
-    """
+    """The ID token claim that gave the operator's name at the last sign-on."""
 
     @property
     def waits(self) -> bool:
@@ -307,8 +287,7 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     Anything created under that name since then is not a leftover.
 
     The field is usually None, and the new operator's `created_at` is used instead. The time is
-    saved here before `created_at` is overwritten, as can happen after a restore. Added in store
-    format 5.
+    saved here before `created_at` is overwritten, as can happen after a restore.
     """
 
 
@@ -338,10 +317,7 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     drained: bool = False
     """Whether nodes that join with this token get no tasks until an operator activates them."""
     reserved_for: tuple[str, ...] = ()
-    """The labels for which nodes that join with this token are reserved.
-
-    Added in store format 3.
-    """
+    """The labels for which nodes that join with this token are reserved."""
     created_at: float
     created_by: str
 
@@ -374,7 +350,7 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The id of the object that has this name, or that last had it.
 
     Never log this field. In store format 2, names of the kind `cluster` use it for other data,
-    which can include secret keys (see `control.rules.rights.waiting_rights_format2`).
+    which can include secret keys (see `control.rules.conversions.parked_rights`).
     """
     taken_by: str = ""
     """The operator who took this service name. Each operator may take only a limited number.
@@ -388,7 +364,7 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     Suppose a team has grants for `env=prod` and `env=test`. A member relabels a secret from `prod`
     to `test`. Removing the `prod` grant then leaves the team with access to that secret. This list
-    lets the cluster warn of that. Added in store format 3.
+    lets the cluster warn of that.
     """
 
     @property
@@ -436,10 +412,7 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Maps a label (`KEY=VALUE`) to the team's level of access to the objects with that label."""
     created_at: float
     waiting_members: dict[str, Level] = msgspec.field(default_factory=dict)
-    """The members whose rights a restore has suspended, until an admin admits them.
-
-    Added in store format 3.
-    """
+    """The members whose rights a restore has suspended, until an admin admits them."""
     waiting_groups: dict[str, Level] = msgspec.field(default_factory=dict)
 
 
@@ -462,5 +435,5 @@ class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     closed: bool = False
     """Whether adding the project's label to an object is restricted.
 
-    If so, only admins and operators with rights for that label may add it. Added in store format 3.
+    If so, only admins and operators with rights for that label may add it.
     """

@@ -11,7 +11,7 @@ NO_FILES = wire.Inventory((), is_last=True)
 def build_agent_hello(*, checks_images: bool = False, **changed: object) -> wire.Hello:
     """Return the real agent's Hello for a node without files, with the `changed` fields."""
     facts = HelloFacts("1.0", "boot", "kernel", "secure", (), checks_images=checks_images)
-    return replace(facts.hello(wire.Held((), {}), None, 0), **changed)
+    return replace(facts.hello(wire.Held(()), None, 0), **changed)
 
 
 def respond_as_agent(

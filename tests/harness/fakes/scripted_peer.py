@@ -45,8 +45,7 @@ class ScriptedPeer:
         self.grants_leases = True
         self.acks: list[wire.Ack] = []
         self.health: list[wire.HealthReport] = []
-        self.notified: list[wire.OnChangeResult] | None = None
-        """The received on-change results; None imitates release 0.1.0, which rejects them."""
+        self.notified: list[wire.OnChangeResult] = []
         self.logs: list[wire.LogChunk] | None = None
         """The received log chunks; None makes any log chunk fail the test."""
         self.volumes: list[wire.VolumeReport] = []
@@ -90,7 +89,7 @@ class ScriptedPeer:
         self._sent[connection_id] = _ConnectionState(recipient, self.revision)
         return wire.Welcome(
             1, f"s{connection_id}", "m1", self.lease_s, (self.address,), (self.join_address,),
-            recipient.suite, on_change_results=self.notified is not None,
+            recipient.suite, True, wire.MANAGER_CAPABILITIES,
         )  # fmt: skip
 
     def _build_snapshot(
@@ -126,8 +125,6 @@ class ScriptedPeer:
             case wire.LogChunk():
                 assert self.logs is not None, "nobody asked for a log"
                 self.logs.append(message)
-            case wire.OnChangeResult() | wire.VolumeReport() if self.notified is None:
-                raise AssertionError("0.1.0 ends the session")
             case wire.OnChangeResult():
                 self.notified.append(message)
             case wire.VolumeReport():

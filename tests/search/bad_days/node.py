@@ -69,7 +69,6 @@ class Node:
             self._failed,
             ContainerNotices(dict, lambda _matches: ()),
             list_invalid_certificates=set,
-            manager_supports=lambda _capability: True,
         )
 
     def start_program(self, state: State = "running") -> None:

@@ -20,7 +20,7 @@ _LIFE: Final = timedelta(hours=12)
 class Manager(TlsPeer):
     def __init__(self, catalogue: Catalogue) -> None:
         super().__init__()
-        self.lease_s, self.notified = NODE_LEASE_S, []
+        self.lease_s = NODE_LEASE_S
         self.leaves: dict[str, bytes] = {}
         """The newest certificate of each service as PEM, by service name."""
         self._catalogue = catalogue

@@ -67,15 +67,6 @@ def new_site(managers=1, **settings):
         yield Site(cluster)
 
 
-@pytest.fixture(params=["refuses", pytest.param("issues", marks=pytest.mark.long)])
-def _either_release(request, monkeypatch):
-    """Run a test twice: with the current manager, and with one that behaves like release 0.6.0.
-    That release issued a certificate even if the node's clock was too far off to use it.
-    """
-    if request.param == "issues":
-        monkeypatch.setattr(ServiceCertificates, "would_fit", lambda *_: True)
-
-
 @pytest.mark.parametrize("first", ["node", "manager"])
 def test_certificate_is_renewed_once_node_and_manager_clocks_both_jump_ahead(first):
     with new_site() as site:
@@ -90,7 +81,6 @@ def test_certificate_is_renewed_once_node_and_manager_clocks_both_jump_ahead(fir
         assert site.agent.text().count("certificate.received") == 3
 
 
-@pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize("error_s", [-2 * HOUR, pytest.param(2 * HOUR, marks=pytest.mark.long)])
 def test_service_certificates_stay_valid_if_one_of_two_managers_has_a_wrong_clock(error_s):
     with new_site(managers=2, service_ttl_s=MINUTE) as site:
@@ -102,7 +92,6 @@ def test_service_certificates_stay_valid_if_one_of_two_managers_has_a_wrong_cloc
         assert "session.lost" not in site.agent.text()
 
 
-@pytest.mark.usefixtures("_either_release")
 @pytest.mark.long
 def test_ca_rotation_keeps_certificates_valid_despite_a_wrong_manager_clock():
     with new_site(managers=2) as site:
@@ -133,7 +122,6 @@ def test_ca_rotation_in_a_single_manager_cluster_waits_while_the_managers_clock_
         assert site.is_valid()
 
 
-@pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize(
     ("managers", "error_s"), [(1, -2 * HOUR), (1, -310), (1, 40), (1, 2 * HOUR), (2, 2 * HOUR)]
 )
@@ -165,8 +153,8 @@ def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
 
 def test_node_with_wrong_clock_stays_below_the_certificate_request_limit():
     """A node whose clock is far ahead sees each new certificate as too old, and asks for another.
-    Managers of older releases grant these requests and count them towards a rate limit. If the node
-    reached that limit, its regular renewals would be refused too.
+    Each request that is granted counts towards a rate limit, and the test grants them all. If the
+    node reached that limit, its regular renewals would be refused too.
     """
     issues = mock.patch.object(ServiceCertificates, "would_fit", return_value=True)
     with new_site() as site, issues as would_fit:

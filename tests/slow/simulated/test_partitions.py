@@ -2,12 +2,10 @@
 
 import asyncio
 import contextlib
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from strongroom.agent.session import connections
 from strongroom.cluster.protocol.api import (
     docker,
     managers,
@@ -73,14 +71,6 @@ def test_nodes_reconnect_to_the_majority_of_managers_before_their_secret_files_e
     seed, size, fault
 ):
     simulate(lambda cluster: lose_minority(cluster, fault), seed, size)
-
-
-def test_manager_without_quorum_disconnects_agents_of_older_releases_so_they_fail_over(
-    seed, monkeypatch
-):
-    announced = SimpleNamespace(**vars(connections.wire) | {"MAJORITY": "unknown"})
-    monkeypatch.setattr(connections, "wire", announced)
-    simulate(lose_minority, seed)
 
 
 def test_agent_does_not_log_the_same_connection_failure_repeatedly(seed) -> None:

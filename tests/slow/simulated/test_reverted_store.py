@@ -173,10 +173,7 @@ def test_disk_snapshot_restore_is_detected_from_a_node_report_split_into_several
     lose_changes(site)
     monkeypatch.setattr(
         "strongroom.agent.session.session.split_held",
-        lambda held, names: [
-            *message_parts.split_held((), {}),
-            *message_parts.split_held(held, names),
-        ],
+        lambda held: [*message_parts.split_held(()), *message_parts.split_held(held)],
     )
     site.node.start()
     site.wait_for_claim("version")

@@ -78,8 +78,9 @@ async def test_banning_a_secret_from_a_node_removes_a_copy_left_by_a_failed_upda
     node_id = await lab.deploy_service("db")
     async with lab.connect_agent(node_id) as agent:
         await agent.acknowledge(await agent.link.next(wire.Snapshot))
-        for _ in range(2):  # then not even the previous spec has the secret
-            await lab.services.update(lab.context(), "red", build_service_draft("red"))
+        for number in "12":  # then not even the previous spec has the secret
+            without_secret = build_service_draft("red", labels={"change": number})
+            await lab.services.update(lab.context(), "red", without_secret)
             delta = await agent.link.next(wire.Delta)
             (service,) = delta.changed
             failed = wire.ServiceResult(service.service_id, (lab.key_of("db"),), "no space", 1)

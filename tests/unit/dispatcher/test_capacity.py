@@ -1,6 +1,5 @@
 """Tests deliveries that are too large for one message, one round or the agent's memory."""
 
-import pytest
 from msgspec.structs import replace
 
 from strongroom.cluster.dispatcher.assignments import assignments_of
@@ -16,10 +15,8 @@ LARGEST = bytes(511_999)
 REVISION = wire.RevisionPair(1, "first", 1)
 
 
-def build_current_hello(node_id: NodeId, *held: wire.VersionKey, **changes: object) -> wire.Hello:
-    keys = NodeKeys.generate(node_id).public_keys()
-    today = {"knows_ids": True, "renders": True, "capabilities": (wire.PARTS,)}
-    return replace(build_hello(*held, envelope_keys=keys), **(today | changes))
+def build_node_hello(node_id: NodeId, *held: wire.VersionKey, **changes: object) -> wire.Hello:
+    return build_hello(*held, envelope_keys=NodeKeys.generate(node_id).public_keys(), **changes)
 
 
 def build_assignment(name: str, files: int, inserts: int = 0) -> wire.ServiceAssignment:
@@ -50,36 +47,8 @@ def test_large_list_of_services_is_split_to_fit_the_message_size_limit() -> None
     )
 
 
-async def test_large_list_of_files_is_sent_to_an_old_agent_in_several_messages(
-    lab: DispatchLab,
-) -> None:
-    """A node's list of files may not fit into one message. The first message must still name every
-    service, because an agent of an older release removes the services that it does not find there.
-    """
-    desired, rounds = build_large_services(), Rounds(NodeId("n"), accepts_parts=False)
-    held = {
-        wire.VersionKey(f.secret_id, 1) for assignment in desired.values() for f in assignment.files
-    }
-    sent = rounds.plan(lab.view, desired, None, held).assignments
-    wire.decode_from_manager(wire.encode(wire.Snapshot(REVISION, tuple(sent.values()))))
-    assert sent.keys() == desired.keys()
-    assert sent["small"] == desired["small"]
-    for _ in range(2):
-        assert rounds.has_more
-        before, sent = sent, rounds.plan(lab.view, desired, sent, held).assignments
-        changed = tuple(assignment for i, assignment in sent.items() if assignment != before[i])
-        wire.decode_from_manager(wire.encode(wire.Delta(REVISION, REVISION, changed, ())))
-    assert sent == desired
-    assert rounds.has_more is False
-
-
-@pytest.mark.parametrize(
-    ("capacity", "reason"),
-    [(Capacity(False, 0, 0), "upgrade the agent"), (Capacity(True, 0, 2**22), "no memory")],
-    ids=["reports of a released agent", "memory"],
-)
 async def test_largest_new_services_are_refused_first_when_a_node_exceeds_its_capacity(
-    lab: DispatchLab, capacity: Capacity, reason: str
+    lab: DispatchLab,
 ) -> None:
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
@@ -92,19 +61,14 @@ async def test_largest_new_services_are_refused_first_when_a_node_exceeds_its_ca
         build_assignment("small", 1),
     )
     desired = {assignment.service_id: assignment for assignment in services}
-    fitting = capacity.refuse_excess(lab.view, node_id, desired, set())
+    fitting = Capacity(0, 2**22).refuse_excess(lab.view, node_id, desired, set())
     refused = [assignment for assignment in fitting.values() if assignment.fault]
     assert fitting.keys() == desired.keys()
     assert 0 < len(refused) < 200
     assert all(
-        assignment.name.startswith("new") and reason in assignment.fault for assignment in refused
+        assignment.name.startswith("new") and "no memory" in assignment.fault
+        for assignment in refused
     )
-    files = [file for assignment in fitting.values() for file in assignment.files]
-    held = [wire.VersionKey(file.secret_id, 1) for file in files]
-    message = build_current_hello(
-        node_id, *held, names={file.secret_id: file.name for file in files}
-    )
-    assert len(wire.encode(message)) <= wire.MAX_AGENT_MESSAGE_BYTES
 
 
 async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
@@ -121,7 +85,7 @@ async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
     await lab.create_service("heavy", *names[:9], uid=21_001)
     await lab.create_service("heavier", *names, uid=21_002)
     await lab.run_rounds(lab.duty())
-    async with lab.connect_agent(node_id, hello=build_current_hello(node_id)) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         (waiting,) = [assignment for assignment in snapshot.services if assignment.fault]
         assert waiting.name == "heavier"
@@ -137,7 +101,7 @@ async def test_large_delivery_is_split_into_rounds_that_are_recorded_separately(
         assert not any(status.record.error for status in lab.view.task_statuses.values())
 
     # Now all receipts exist and no ack changes a record. Agents ignore a Delta of their revision.
-    async with lab.connect_agent(node_id, hello=build_current_hello(node_id)) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         agent.link.send_as_agent(wire.Ack(snapshot.revision, (refused,)))
         delta = await agent.link.next(wire.Delta)
@@ -155,7 +119,7 @@ async def test_large_templates_are_sent_to_a_node_a_few_at_a_time(lab: DispatchL
     file = wire.FileSpec("t", text.secret_id, "t", 1, None, None, 0o440, False, template=inserted)
     desired = {f"s{n}": replace(build_assignment(f"s{n}", 0), files=(file,)) for n in range(100)}
     for sent in ({}, None):  # a Delta, and the Snapshot after a restart of the agent
-        first = Rounds(NodeId("n"), accepts_parts=True).plan(lab.view, desired, sent, {large, text})
+        first = Rounds(NodeId("n")).plan(lab.view, desired, sent, {large, text})
         assert 0 < sum(not assignment.fault for assignment in first.assignments.values()) < 10
 
 
@@ -164,7 +128,7 @@ async def test_files_that_a_node_already_has_do_not_count_toward_the_size_of_a_d
 ):
     node_id = await lab.deploy_service("db")
     await lab.report_mounted("red", node_id, {"db": 1})
-    desired, rounds = assignments_of(lab.view, node_id), Rounds(node_id, accepts_parts=True)
+    desired, rounds = assignments_of(lab.view, node_id), Rounds(node_id)
     assert rounds.plan(lab.view, desired, None, {lab.key_of("db")}) == (desired, 0)
     assert rounds.plan(lab.view, desired, None, set()).size_bytes > 0
 
@@ -177,7 +141,7 @@ async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_d
     await lab.create_service("heavy", "large", uid=21_001)
     await lab.run_rounds(lab.duty())
     async with lab.connect_agent(
-        node_id, hello=build_current_hello(node_id, size_bytes=500_000)
+        node_id, hello=build_node_hello(node_id, size_bytes=500_000)
     ) as agent:
         faults = {
             assignment.name: assignment.fault
@@ -195,40 +159,14 @@ async def test_service_whose_files_exceed_the_mount_size_gets_no_secret_and_no_d
         assert changed.files[0].version == 2
 
 
-async def test_manager_stops_sending_files_that_do_not_fit_into_the_tmpfs_of_an_old_agent(
-    lab: DispatchLab,
-):
-    """When an agent of an older release reports that a service's files do not fit into its tmpfs,
-    the manager stops sending those files until they change. Meanwhile it keeps the agent's error,
-    so that `service ps` can show the cause.
-    """
-    node_id = await lab.deploy_service("db")
-    reason = "the tmpfs of service red is full; raise size_bytes"
-    async with lab.connect_agent(
-        node_id, hello=build_current_hello(node_id, capabilities=())
-    ) as agent:
-        snapshot = await agent.link.next(wire.Snapshot)
-        result = wire.ServiceResult(snapshot.services[0].service_id, (), reason, 1)
-        agent.link.send_as_agent(wire.Ack(snapshot.revision, (result,)))
-        delta = await agent.link.next(wire.Delta)
-        assert [assignment.files for assignment in delta.changed] == [()]
-        agent.link.send_as_agent(
-            wire.Ack(delta.revision, (replace(result, error="uid out of range"),))
-        )
-        await agent.wait_until_processed()
-        assert [status.record.error for status in lab.view.task_statuses.values()] == [reason]
-        await lab.rotate("db", b"smaller")
-        assert (await agent.link.next(wire.Values)).values[0].version == 2
-
-
 async def test_secret_version_is_not_resent_if_the_agent_reports_it_just_after_the_handshake(
     lab: DispatchLab,
 ):
     node_id = await lab.deploy_service("db", "api")
     async with lab.connect_agent(
-        node_id, hello=build_current_hello(node_id, lab.key_of("db"), held_parts=1)
+        node_id, hello=build_node_hello(node_id, lab.key_of("db"), held_parts=1)
     ) as agent:
-        assert wire.PARTS in (await agent.link.next(wire.Welcome)).capabilities
-        agent.link.send_as_agent(wire.Held((lab.key_of("api"),), {}))
+        await agent.link.next(wire.Welcome)
+        agent.link.send_as_agent(wire.Held((lab.key_of("api"),)))
         await agent.link.next(wire.Snapshot)
         assert not any(isinstance(message, wire.Values) for message in agent.link.sent)

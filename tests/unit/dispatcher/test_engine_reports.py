@@ -6,8 +6,7 @@ import pytest
 from strongroom.cluster.control.rules.services import blocked_containers
 from strongroom.cluster.control.rules.services.blocked_containers import manual_start_findings
 from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
-from strongroom.cluster.protocol.wire import ENGINE_REPORTS, BlockedContainer, EngineReport, Welcome
-from strongroom.cluster.seal.keyring import FORMAT_2
+from strongroom.cluster.protocol.wire import BlockedContainer, EngineReport
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.polling import poll_until
 from tests.unit.control.lab import ADMIN, DEPLOYER
@@ -17,10 +16,10 @@ ELSEWHERE = BlockedContainer("shop-db-1", "shop_db", "db", "service db is not pl
 MISSPELT = BlockedContainer("pay-web-1", "pay_web", "paymnets", "service paymnets does not exist")
 
 
-def list_findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
+def list_findings(lab: DispatchLab, principal=ADMIN) -> list[str]:
     found = [
-        *blocked_containers.findings(lab.view, principal, unstored or {}),
-        *manual_start_findings(lab.view, principal, unstored or {}),
+        *blocked_containers.findings(lab.view, principal),
+        *manual_start_findings(lab.view, principal),
     ]
     return [finding["why"] for finding in found]
 
@@ -29,7 +28,6 @@ async def test_container_that_cannot_start_is_shown_only_to_operators_who_see_it
     node_id = await lab.join("n1")
     await lab.create_service("db", labels={"team": "red"})
     async with lab.connect_agent(node_id) as agent:
-        assert ENGINE_REPORTS in (await agent.link.next(Welcome)).capabilities
         agent.link.send_as_agent(EngineReport((ELSEWHERE, MISSPELT)))
         await poll_until(lambda: bool(list_findings(lab)))
 
@@ -68,19 +66,6 @@ async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
         status = lab.view.node_statuses.get(node_id).record
         await lab.write(msgspec.structs.replace(status, state=NodeState.DOWN))
         assert list_findings(lab) == []
-
-
-@pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_container_start_failures_are_reported_even_with_an_old_store_format(
-    lab,
-):
-    node_id = await lab.join("n1")
-    async with lab.connect_agent(node_id) as agent:
-        agent.link.send_as_agent(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
-        await agent.wait_until_processed()
-        await agent.session.engine.write(lab.store, node_id, agent.session.session_id)
-        assert lab.view.node_statuses.get(node_id).record.engine is None
-        assert len(list_findings(lab, unstored=lab.presence.engine_states())) == 2
 
 
 async def test_oversized_report_of_blocked_containers_is_truncated(lab) -> None:

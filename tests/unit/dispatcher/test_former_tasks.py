@@ -109,7 +109,7 @@ async def test_each_failed_node_is_matched_to_a_distinct_replacement_task(lab):
 async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     await lab.set_node_state(await lab.deploy_service("db"), NodeState.DOWN)
     (finding,) = placement.shortages(lab.view, [lab.view.service_by_name("red").record])
-    assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
+    assert "(1 placed on nodes that are down)" in finding["why"]
 
 
 async def test_node_keeps_the_files_of_a_moved_task_if_a_program_may_use_them(lab):
@@ -127,7 +127,7 @@ async def test_node_keeps_the_files_of_a_moved_task_if_a_program_may_use_them(la
 
 async def test_program_running_without_its_secret_files_is_shown_only_to_permitted_operators(lab):
     def findings(principal):
-        return [finding["why"] for finding in without_files_findings(lab.view, principal, {})]
+        return [finding["why"] for finding in without_files_findings(lab.view, principal)]
 
     async with lab.connect_agent(await lab.join("n1")) as agent:
         agent.link.send_as_agent(
@@ -138,4 +138,4 @@ async def test_program_running_without_its_secret_files_is_shown_only_to_permitt
         assert findings(DEPLOYER) == [
             "programs that run without their files: 1; an admin sees which"
         ]
-        assert not list(blocked_containers.findings(lab.view, ADMIN, {}))
+        assert not list(blocked_containers.findings(lab.view, ADMIN))

@@ -13,7 +13,6 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import HealthDraft
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, OnChangeResult
-from strongroom.cluster.seal.keyring import FIRST_FORMAT
 from tests.unit.control.lab import ADMIN
 from tests.unit.dispatcher.deliveries import PAIR, build_ack, get_task_status
 from tests.unit.dispatcher.health_reports import (
@@ -275,17 +274,6 @@ async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: Dispa
     await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     assert get_task_status(lab).on_change_error == ""
     assert get_task_status(lab).healthy is None
-
-
-@pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_application_reload_error_is_not_stored_in_store_format_1(lab: DispatchLab) -> None:
-    """Managers of release 0.1.0 do not know the field `on_change_error`, and would drop it."""
-    _, service_id, notes = await mount_service(lab, "db")
-    notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    notes.take(build_health_report(service_id, lab.key_of("db")))
-    await notes.write()
-    assert get_task_status(lab).on_change_error == ""
-    assert get_task_status(lab).healthy is True
 
 
 async def test_health_report_is_stored_after_a_loss_of_quorum_without_ending_the_session(

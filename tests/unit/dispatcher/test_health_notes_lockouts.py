@@ -6,7 +6,6 @@ from strongroom.cluster.control.rules.rotations.lockouts import announce_lockout
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import OnChangeResult, VolumeReport, VolumeUse
-from strongroom.cluster.seal.keyring import FORMAT_4
 from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.deliveries import build_ack
 from tests.unit.dispatcher.health_reports import mount_service
@@ -83,9 +82,3 @@ async def test_other_teams_programs_that_a_rotation_would_lock_out_are_counted_b
     await report_programs(lab, {"npm": ()}, ())
     found = announce_lockouts(lab.view, DEPLOYER, [lab.view.secret_by_name("db").record])
     assert found == {"lockouts": [], "more_lockouts": 1}
-
-
-@pytest.mark.parametrize("stores", [FORMAT_4], indirect=True)
-async def test_application_lockout_warning_is_marked_as_uncertain_in_an_old_store_format(lab):
-    await report_programs(lab, {"npm": ()}, (True,))
-    assert list_lockouts(lab, "db") == [("wrapper", False)]

@@ -4,7 +4,6 @@ import pytest
 
 from strongroom.cluster.manager.reporting.object_findings import restarts_at_renewal
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
-from strongroom.cluster.seal.keyring import FORMAT_5
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.health_reports import mount_service
 
@@ -23,10 +22,3 @@ async def test_only_viewers_of_a_service_are_warned_that_certificate_renewals_re
     levels = [finding["level"] for finding in restarts_at_renewal(lab.view, ADMIN)]
     assert levels == ["weak"] * restarts
     assert not list(restarts_at_renewal(lab.view, DEPLOYER))
-
-
-@pytest.mark.parametrize("stores", [FORMAT_5], indirect=True)
-async def test_old_store_format_does_not_record_that_certificate_renewals_restart_a_container(lab):
-    await report_volume(lab, True)
-    (status,) = lab.view.task_statuses.intact()
-    assert [volume.restarts_at_renewal for volume in status.record.volumes] == [False]

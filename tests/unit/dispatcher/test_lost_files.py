@@ -349,6 +349,7 @@ async def test_admin_is_advised_to_discard_an_unknown_secret_version_left_behind
     home, _ = await fail_over_tasks(lab)
     await begin_incarnation(lab, is_restore=False)
     async with connect_with_files(lab, home, build_held_file(lab, "db", 2, service="web")) as agent:
+        await agent.link.next(wire.Snapshot)
         await lab.rotate("db", b"fresh")
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert row["outcome"] == "not assigned"

@@ -20,20 +20,6 @@ from tests.unit.dispatcher.lab import DispatchLab
 REVISION = wire.RevisionPair(1, "first", 7)
 
 
-class _Old:
-    """The manager-to-agent messages `Snapshot` and `Delta`, as release 0.1.0 defines them."""
-
-    class Snapshot(msgspec.Struct, frozen=True, tag="snapshot"):
-        revision: wire.RevisionPair
-        services: tuple[wire.ServiceAssignment, ...]
-
-    class Delta(msgspec.Struct, frozen=True, tag="delta"):
-        base: wire.RevisionPair
-        revision: wire.RevisionPair
-        changed: tuple[wire.ServiceAssignment, ...]
-        removed: tuple[str, ...]
-
-
 def get_secret(lab: DispatchLab, name: str = "db") -> VersionedRecord:
     stored = lab.view.secret_by_name(name)
     assert stored is not None
@@ -216,21 +202,6 @@ async def test_number_of_request_ids_in_a_manifest_is_limited(lab: DispatchLab) 
     plan = difference({}, desired)
     manifest = manifest_of(lab.view, node_id, (None, REVISION), desired, plan, {})
     assert len(manifest.request_ids) == len(set(manifest.request_ids)) == wire.REQUEST_IDS
-
-
-def test_release_0_1_0_and_this_one_read_each_others_manifests() -> None:
-    request_ids = ("a" * 26,)
-    snapshot = wire.Snapshot(REVISION, (), request_ids)
-    delta = wire.Delta(REVISION, REVISION, (), ("gone",), request_ids)
-    old = msgspec.msgpack.decode(wire.encode(snapshot), type=_Old.Snapshot | _Old.Delta)
-    assert old == _Old.Snapshot(REVISION, ())
-    old = msgspec.msgpack.decode(wire.encode(delta), type=_Old.Snapshot | _Old.Delta)
-    assert old == _Old.Delta(REVISION, REVISION, (), ("gone",))
-    for before in (_Old.Snapshot(REVISION, ()), _Old.Delta(REVISION, REVISION, (), ())):
-        read = wire.decode_from_manager(msgspec.msgpack.encode(before))
-        assert isinstance(read, wire.Snapshot | wire.Delta)
-        assert read.request_ids == ()
-        assert wire.encode(read) == msgspec.msgpack.encode(before), "nothing new is said for it"
 
 
 async def fetch_request_ids(lab: DispatchLab, node_id: NodeId) -> tuple[str, ...]:

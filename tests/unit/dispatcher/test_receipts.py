@@ -11,7 +11,6 @@ from strongroom.cluster.manager.reporting.object_findings import failing_service
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.deliveries import (
     PAIR,
@@ -59,23 +58,15 @@ async def test_repeated_ack_keeps_the_original_mount_time(lab: DispatchLab) -> N
     assert get_task_status(lab).error == "disk"
 
 
-@pytest.mark.parametrize(
-    ("stores", "kept"), [(NEWEST_FORMAT, "no room"), (FIRST_FORMAT, "")], indirect=["stores"]
-)
-async def test_full_tmpfs_warning_is_shown_only_after_a_store_format_upgrade(
-    lab: DispatchLab, kept: str
-) -> None:
-    """Managers of release 0.1.0 would drop the field that stores the full-tmpfs warning, so it is
-    not written until the store format is upgraded.
-    """
+async def test_full_tmpfs_warning_is_shown_until_the_agent_withdraws_it(lab: DispatchLab) -> None:
     node_id, service_id = await place_and_issue(lab, "db")
     for warning in ("no room", ""):
         result = wire.ServiceResult(service_id, (lab.key_of("db"),), "", 1, warning)
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (result,)), {})
         (service,) = (stored.record for stored in lab.view.services.values())
         (task,) = responses.describe_tasks(lab.view, service)
-        assert task["error"] == (kept if warning else "")
-        assert any(failing_services(lab.view, LOCAL_ROOT)) == bool(kept and warning)
+        assert task["error"] == warning
+        assert any(failing_services(lab.view, LOCAL_ROOT)) == bool(warning)
 
 
 async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:

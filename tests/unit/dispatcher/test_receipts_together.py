@@ -5,7 +5,6 @@ receipts from it, even after a restart or an upgrade.
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 from datetime import timedelta
 
 import msgspec
@@ -14,15 +13,15 @@ import pytest
 from strongroom.cluster.control.duties.sweep import unneeded_receipts
 from strongroom.cluster.control.rules.delivery.receipts import RECEIPT_RETENTION_S
 from strongroom.cluster.dispatcher import receipts as written
+from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.ids import NodeId
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 from strongroom.cluster.store.indexes import Steps
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
 from strongroom.cluster.store.records.services import TaskStatusRecord
 from strongroom.cluster.store.start_check import check_against_chains
-from strongroom.cluster.store.steps import Replace, Write
+from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import View
 from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.deliveries import (
@@ -218,16 +217,24 @@ async def test_one_ack_updates_duplicate_delivery_receipts_from_two_managers(
     assert all(stored.record.dropped_at is not None for stored in lab.view.receipts.values())
 
 
-@pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_delivery_receipts_from_store_format_1_are_still_updated_after_a_cluster_upgrade(
+async def write_single_receipts(lab: DispatchLab, node_id: NodeId) -> None:
+    """Store each of a node's receipts as a record of its own, as store format 1 did."""
+    (assignment,) = assignments_of(lab.view, node_id).values()
+    (wanted,) = written._split_unissued(lab.view, node_id, assignment, "")
+    receipts = lab.receipts._prepare_issue(lab.view, wanted).receipts
+    await lab.store.commit(Write(tuple(map(Create, receipts))))
+
+
+async def test_delivery_receipts_from_store_format_1_are_still_updated(
     lab: DispatchLab, stores: StoreFixture
 ) -> None:
     nodes = await place_global_service(lab)
+    for node_id in nodes:
+        await write_single_receipts(lab, node_id)
     async with connect_all(lab, nodes) as agents:
         assert len(lab.view.deliveries) == 0
         before = lab.view.receipts.values()
         assert all(stored.record.acked_at is not None for stored in before)
-        await lab.store.replace_keyring(replace(lab.store.keyring, format=NEWEST_FORMAT))
         await lab.rotate("db", b"second")
         await acknowledge_all(agents, wire.Delta)
     assert len(lab.view.receipt_records) == len(before) == 2 * COUNT

@@ -1,6 +1,5 @@
 """Tests how agents request and renew node and service certificates in their sessions."""
 
-import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.authorities import Authorities
@@ -11,11 +10,10 @@ from strongroom.cluster.control.rules.identity.authorities import (
     next_steps,
 )
 from strongroom.cluster.pki.csr import make_csr, new_key
-from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Write
-from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, build_hello
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
 async def place_certificate_service(lab: DispatchLab, name: str) -> ServiceRecord:
@@ -69,9 +67,7 @@ async def test_agent_is_asked_to_renew_certificates_in_each_step_of_a_ca_rotatio
 ) -> None:
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
-    keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
-    async with lab.connect_agent(node_id, hello=hello) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await renew_certificate(agent, red.id)
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), WORKLOAD)
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((red.id,))
@@ -82,24 +78,9 @@ async def test_agent_is_asked_to_renew_certificates_in_each_step_of_a_ca_rotatio
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((red.id,))
 
 
-async def test_agent_of_an_older_release_is_not_asked_to_renew_certificates_early(lab: DispatchLab):
-    """An old agent would end its session on the unknown message `RenewEarly`."""
-    node_id = await lab.join("node-of-red")
-    red = await place_certificate_service(lab, "red")
-    async with lab.connect_agent(node_id) as agent:
-        await renew_certificate(agent, red.id)
-        await Authorities(lab.requests, lab.entropy).rotate(lab.context(), WORKLOAD)
-        await lab.create_service("blue", constraints=("node.name==node-of-red",), uid=21_002)
-        await lab.run_rounds(lab.duty())
-        await agent.link.next(wire.Delta)
-        assert not any(isinstance(message, wire.RenewEarly) for message in agent.link.sent)
-
-
 async def test_ca_rotation_asks_an_agent_only_once_to_renew_its_node_certificate(lab: DispatchLab):
     node_id = await lab.join("n1")
-    keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
-    async with lab.connect_agent(node_id, hello=hello) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), CONTROL)
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((), node=True)
         agent.link.send_as_agent(wire.SigningRequest(make_csr(new_key())))
@@ -113,13 +94,11 @@ async def test_agent_is_asked_to_renew_again_if_its_new_certificate_was_lost(lab
     one, so the manager must repeat its request.
     """
     node_id = await lab.join("n1")
-    keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), CONTROL)
     await lab.enrolment.renew_node(node_id, make_csr(new_key()))
     new, old = lab.view.nodes[node_id].record.serials
     for serial, is_asked in ((old, True), (new, False)):
-        async with lab.connect_agent(node_id, hello=hello, serial=serial) as agent:
+        async with lab.connect_agent(node_id, serial=serial) as agent:
             await agent.link.next(wire.Snapshot)
             await agent.wait_until_processed()
             assert (wire.RenewEarly((), node=True) in agent.link.sent) is is_asked
@@ -129,12 +108,9 @@ async def test_agent_renews_all_certificates_after_the_store_is_restored(lab: Di
     """After a restore, the agent's certificates may come from a CA that the backup lacks."""
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
-    keys = NodeKeys.generate(node_id).public_keys()
     own = wire.RevisionPair(*lab.store.incarnation, 1)
     for highest, expected in ((own, []), (wire.RevisionPair(0, "lost", 9), [(red.id,)])):
-        hello = build_hello(highest=highest, envelope_keys=keys)
-        hello = msgspec.structs.replace(hello, renews_early=True)
-        async with lab.connect_agent(node_id, hello=hello) as agent:
+        async with lab.connect_agent(node_id, highest=highest) as agent:
             await agent.link.next(wire.Snapshot)
             await renew_certificate(agent, red.id)
             await agent.wait_until_processed()

@@ -1,9 +1,7 @@
 """A node receives a template's text, and the list of secret versions to insert into it."""
 
-import msgspec
 import pytest
 
-from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -11,8 +9,8 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import build_service_draft
-from tests.unit.dispatcher.deliveries import get_task_status, issue_secret
-from tests.unit.dispatcher.lab import DispatchLab, build_hello
+from tests.unit.dispatcher.deliveries import issue_secret
+from tests.unit.dispatcher.lab import DispatchLab
 
 TEXT = b'{{ config "ca" }} {{ secret "pw" | json }} {{ secret "api" }}'
 WHERE = {"constraints": ("node.name==node-of-red",)}
@@ -39,18 +37,13 @@ async def deploy_with_template(lab: DispatchLab) -> NodeId:
     return node_id
 
 
-def build_rendering_hello(node_id: NodeId) -> wire.Hello:
-    keys = NodeKeys.generate(node_id).public_keys()
-    return msgspec.structs.replace(build_hello(envelope_keys=keys), knows_ids=True, renders=True)
-
-
 async def test_node_is_told_which_secret_versions_to_insert_into_a_template(lab: DispatchLab):
     """Agents render templates themselves, so they need to know which version fills each
     placeholder. After a rotation, the manager sends only the new secret value, and not the template
     again.
     """
     node_id = await deploy_with_template(lab)
-    async with lab.connect_agent(node_id, hello=build_rendering_hello(node_id)) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
         files = {file.target: file for file in service.files}
@@ -71,47 +64,8 @@ async def test_node_is_told_which_secret_versions_to_insert_into_a_template(lab:
         assert [inserted.version for inserted in found] == [2, 1, 1]
 
 
-async def test_agent_without_template_support_gets_no_files_and_service_ps_explains_why(
-    lab: DispatchLab,
-) -> None:
-    """An agent without template support would write the template's text unrendered."""
-    async with lab.connect_agent(await deploy_with_template(lab)) as agent:
-        snapshot = await agent.link.next(wire.Snapshot)
-        (service,) = snapshot.services
-        assert service.uid == -1
-        assert service.files == ()
-        refused = wire.ServiceResult(service.service_id, (), "a uid or gid is out of range", 2)
-        agent.link.send_as_agent(wire.Ack(snapshot.revision, (refused,)))
-        await agent.wait_until_processed()
-        assert agent.link.values() == []
-        assert get_task_status(lab).error == (
-            "this agent cannot render the service's templates; upgrade the agent"
-        )
-
-
 async def test_template_cannot_be_fetched_on_demand(lab: DispatchLab) -> None:
     node_id = await deploy_with_template(lab)
     with pytest.raises(InvalidRequest, match="read its file"):
         await issue_secret(lab, node_id, "red", "app")
     assert await issue_secret(lab, node_id, "red", "pw") == (1, b"db")
-
-
-@pytest.mark.parametrize("capabilities", [(), ("template:dotenv",)])
-async def test_dotenv_template_is_sent_only_to_agents_that_support_it(
-    lab: DispatchLab, capabilities: tuple[str, ...]
-) -> None:
-    node_id = await lab.deploy_service("db")
-    text = SecretBytes(b'PASSWORD={{ secret "db" | dotenv }}\n')
-    await lab.configs.create(lab.context(), "env", {}, text, is_template=True)
-    references = (ReferenceDraft(source="db"), ReferenceDraft(source="env", config=True))
-    await lab.services.update(
-        lab.context(), "red", build_service_draft("red", references=references, **WHERE)
-    )
-    await lab.run_rounds(lab.duty())
-    hello = msgspec.structs.replace(build_rendering_hello(node_id), capabilities=capabilities)
-    async with lab.connect_agent(node_id, hello=hello) as agent:
-        (service,) = (await agent.link.next(wire.Snapshot)).services
-        has_values = any(isinstance(message, wire.Values) for message in agent.link.sent)
-    refusal = "this agent cannot render env (dotenv); upgrade the agent"
-    assert service.fault == ("" if capabilities else refusal)
-    assert has_values == bool(capabilities)

@@ -164,8 +164,8 @@ async def test_node_keeps_its_task_while_its_ability_to_check_signatures_is_unkn
         await signing.require("service", "db", "release")
         await lab.run_rounds(lab.duty())
         assert lab.get_placed_nodes("db") == {"n1"}
-        await lab.presence.record_image_checks()
-        assert lab.view.node_statuses[signing.node_id].record.checks_images is True
+    await signing.snapshot()
+    assert lab.view.node_statuses[signing.node_id].record.checks_images is True
 
 
 async def report_volume(lab, signing, use):

@@ -4,13 +4,11 @@ import pytest
 
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.templates import (
-    CAPABILITIES,
     MAX_TEMPLATE_BYTES,
     Escape,
     Insert,
     names_in,
     parse,
-    required_capabilities,
 )
 
 SHELL, JSON, YAML = (b'{{ secret "pw" | %s }}' % name for name in (b"shell", b"json", b"yaml"))
@@ -158,13 +156,3 @@ def test_template_is_refused_if_an_escaped_secret_would_be_misparsed_at_its_posi
 ):
     with pytest.raises(InvalidRequest, match=f"line 2: `{escape}` "):
         parse(build_template(escape, text))
-
-
-def test_template_filters_added_after_release_0_2_0_require_agent_support() -> None:
-    released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
-    words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
-    words += ['field "a"', "base64", "base64-decode"]
-    texts = {word: build_template(word, "a: @" if word == "yaml" else "a = @") for word in words}
-    needs = {word: required_capabilities(parse(text)) for word, text in texts.items()}
-    assert {word for word, needed in needs.items() if not needed} == released
-    assert frozenset().union(*needs.values()) == CAPABILITIES

@@ -8,8 +8,7 @@ container. The name of a nonexistent service is protected too, because it could 
 a hidden service's name. Only operators who may view unlabelled services see such a name.
 """
 
-from collections.abc import Iterator, Mapping
-from types import MappingProxyType
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
@@ -32,13 +31,6 @@ MAX_NAMED: Final = 10
 MAX_CONTAINERS: Final = 3
 """The maximum number of containers that one warning of `strongroom status` lists by name."""
 
-Unstored = Mapping[str, EngineState]
-"""Each node's latest report about blocked containers, by node id.
-
-The manager holds these reports in memory if the store's format is too old to record them.
-"""
-_NOTHING: Final[Unstored] = MappingProxyType({})
-
 
 class _Blocked(NamedTuple):
     node: NodeRecord
@@ -55,14 +47,14 @@ def describe_for_service(view: View, service: str) -> list[HeldContainer]:
             "volume": start.volume,
             "reason": start.reason,
         }
-        for node, start in _list_blocked(view, _NOTHING)
+        for node, start in _list_blocked(view)
         if start.service == service
     ]
 
 
 def describe_missing_service(view: View, service: str) -> str:
     """Return a message about the containers that wait for a nonexistent service, or ""."""
-    blocked = [entry for entry in _list_blocked(view, _NOTHING) if entry.start.service == service]
+    blocked = [entry for entry in _list_blocked(view) if entry.start.service == service]
     if not blocked:
         return ""
     return (
@@ -71,13 +63,13 @@ def describe_missing_service(view: View, service: str) -> str:
     )
 
 
-def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
+def findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a finding for `strongroom status` for each service with blocked containers.
 
     Only services that `principal` may view are named, up to `MAX_NAMED`. A final finding counts the
     blocked containers of all other services.
     """
-    blocked = _list_blocked(view, unstored)
+    blocked = _list_blocked(view)
     visible: dict[str, list[_Blocked]] = {}
     for entry in blocked:
         stored = view.service_by_name(entry.start.service)
@@ -99,15 +91,13 @@ def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[F
         yield unhealthy(Code.CONTAINER_HELD, why, about("service"), step=where)
 
 
-def without_files_findings(
-    view: View, principal: Principal, unstored: Unstored
-) -> Iterator[Finding]:
+def without_files_findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a finding for `strongroom status` for each program that runs without its files.
 
     Only programs of services that `principal` may view are named, up to `MAX_NAMED`. A final
     finding counts all other such programs.
     """
-    programs = [entry for entry in _list_reported(view, unstored) if not entry.start.volume]
+    programs = [entry for entry in _list_reported(view) if not entry.start.volume]
     visible = []
     for node, start in programs:
         stored = view.service_by_name(start.service)
@@ -128,16 +118,12 @@ def without_files_findings(
         yield unhealthy(Code.PROGRAM_WITHOUT_FILES, why, about("service"), step=step)
 
 
-def manual_start_findings(
-    view: View, principal: Principal, unstored: Unstored
-) -> Iterator[Finding]:
+def manual_start_findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a warning for each node whose agent is unable to start containers.
 
     On such a node, a blocked container must be started by hand after its files arrive.
     """
-    nodes = [
-        (node, report) for node, report in _list_engines(view, unstored) if report.cannot_start
-    ]
+    nodes = [(node, report) for node, report in _list_engines(view) if report.cannot_start]
     may_name = sees_all(principal) or principal.role is Role.LOCAL_ROOT
     named = nodes[:MAX_NAMED] if may_name else []
     then = "held containers need `docker compose up -d` when their files arrive, as after a reboot"
@@ -151,15 +137,14 @@ def manual_start_findings(
         yield weak(code, why, about("node"), step=step)
 
 
-def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
+def _list_engines(view: View) -> list[tuple[NodeRecord, EngineState]]:
     """Return each ready node with its report about blocked containers, sorted by node name.
 
-    `unstored` supplies the reports that are not in the store. Nodes that are not ready are skipped,
-    because their reports are outdated.
+    Nodes that are not ready are skipped, because their reports are outdated.
     """
     found = []
     for status in view.node_statuses.intact():
-        engine = status.record.engine or unstored.get(status.record.id)
+        engine = status.record.engine
         if engine is None or status.record.state is not NodeState.READY:
             continue
         node = view.nodes.get_intact(status.record.id)
@@ -168,16 +153,12 @@ def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, Engi
     return sorted(found, key=lambda pair: pair[0].name)
 
 
-def _list_blocked(view: View, unstored: Unstored) -> list[_Blocked]:
-    return [entry for entry in _list_reported(view, unstored) if entry.start.volume]
+def _list_blocked(view: View) -> list[_Blocked]:
+    return [entry for entry in _list_reported(view) if entry.start.volume]
 
 
-def _list_reported(view: View, unstored: Unstored) -> list[_Blocked]:
-    return [
-        _Blocked(node, start)
-        for node, engine in _list_engines(view, unstored)
-        for start in engine.held
-    ]
+def _list_reported(view: View) -> list[_Blocked]:
+    return [_Blocked(node, start) for node, engine in _list_engines(view) for start in engine.held]
 
 
 def _identify(blocked: _Blocked) -> tuple[str, str]:

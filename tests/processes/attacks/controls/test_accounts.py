@@ -10,10 +10,7 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.main import TICK_S
 from strongroom.agent.programs.confinement.service_ids import NodeIds
 from strongroom.cluster.control.rules.services import user_ids
-from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
-from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.protocol.wire import ServiceAssignment
 from tests.harness.components.running_agent import run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
@@ -76,35 +73,6 @@ async def test_deployer_cannot_give_service_the_uid_of_a_login_user(
         await create_with_uid("web")
     monkeypatch.setattr(user_ids, "_check", lambda *_: None)
     assert await create_with_uid("web") == 1_000
-
-
-@pytest.mark.needs_root
-@pytest.mark.control("T-62", without="cluster/dispatcher/manifests.py::AgentAbilities")
-async def test_old_agent_is_not_sent_health_checks_that_would_run_as_a_host_user(
-    config: AgentConfig,
-    shared: Path,
-    key: Path,
-    victim: pwd.struct_passwd,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Agent 0.1.0 does not check whether a service's uid belongs to a user of the host. It would
-    run the health check as that user, which would let the service read the user's files.
-    """
-    monkeypatch.setattr(NodeIds, "check", skip_id_check)
-    stolen_copy = shared / "took"
-    service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
-
-    def build_assignment() -> ServiceAssignment:
-        return AgentAbilities(is_blind=True, renders=True).assigned({"red": service}, IdRange())[
-            "red"
-        ]
-
-    async with run_agent_with(config, build_assignment()) as manager:
-        assert (await wait_for_health_report(manager)).healthy
-    assert not stolen_copy.exists()
-    monkeypatch.setattr(AgentAbilities, "assigned", lambda _, assignments, __: assignments)
-    async with run_agent_with(config, build_assignment()):
-        await poll_until(stolen_copy.exists)
 
 
 @pytest.mark.control("T-63", without="cluster/control/rules/services/user_ids.py::action_for")

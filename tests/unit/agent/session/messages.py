@@ -41,11 +41,9 @@ def build_revision(number: int, counter: int = 1, unique: str = "first") -> Revi
     return RevisionPair(counter, unique, number)
 
 
-def build_welcome(
-    lease_s: float = 60.0, capabilities: tuple[str, ...] = (wire.MAJORITY,)
-) -> wire.Welcome:
+def build_welcome(lease_s: float = 60.0) -> wire.Welcome:
     addresses, suite = (("m:1",), ("m:2",)), EnvelopeSuite.X25519
-    return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, *addresses, suite, False, capabilities)
+    return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, *addresses, suite)
 
 
 def open_session(session: Session, link: int = 1) -> Session:

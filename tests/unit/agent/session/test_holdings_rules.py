@@ -68,12 +68,6 @@ def test_node_reports_holding_a_secret_as_soon_as_the_value_arrives():
     assert state.held() == ()
 
 
-def test_list_of_secret_names_on_a_node_excludes_configs():
-    assert AssignmentState(
-        None, [build_service(DB, build_file("conf", 1, config=True))]
-    ).names() == {"db": "db"}
-
-
 def test_unchanged_service_definition_is_not_duplicated_in_memory():
     known = build_service(DB)
     assert AssignmentState(None, [known]).compact(build_service(DB)) is known

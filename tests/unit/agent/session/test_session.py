@@ -370,12 +370,12 @@ def test_service_certificate_response_is_accepted_only_after_the_welcome_message
     assert list_types(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_agent_stays_with_a_manager_without_lease_support_until_a_replacement_is_ready() -> None:
+def test_agent_stays_with_a_manager_that_grants_no_lease_until_a_replacement_is_ready() -> None:
     session = build_session()
     session.on_connected(1, 0.0)
-    session.on_message(1, build_welcome(capabilities=()), 0.0)
+    session.on_message(1, build_welcome(lease_s=18.0), 0.0)
     session.on_message(1, wire.Snapshot(build_revision(1), ()), 0.0)
-    session.on_message(1, wire.Lease(1, 60.0), 0.0)
+    session.on_message(1, wire.Lease(1, 18.0), 0.0)
     attempts = []
     for now_s in range(1, 600):
         todo = list_types(session.on_tick(now_s))

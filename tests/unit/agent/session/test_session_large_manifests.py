@@ -78,10 +78,7 @@ def test_half_received_service_list_is_discarded_when_the_connection_closes() ->
     assert effects.Apply not in list_types(todo)
 
 
-@pytest.mark.parametrize("capabilities", [(), (wire.PARTS,)], ids=["released", "today"])
-def test_hello_and_ack_messages_for_40_000_files_stay_within_the_size_limit(
-    capabilities: tuple[str, ...],
-):
+def test_hello_and_ack_messages_for_40_000_files_stay_within_the_size_limit():
     keys = [[VersionKey(f"{s:013}{f:013}", 1) for f in range(64)] for s in range(625)]
     mounted = [
         build_service_assignment(f"s{number}", *((key.secret_id, 1) for key in own))
@@ -90,13 +87,10 @@ def test_hello_and_ack_messages_for_40_000_files_stay_within_the_size_limit(
     everything = {key for own in keys for key in own}
     session = Session(FACTS, None, mounted, None, lambda: 0.5)
     (hello,) = list_sent(session.on_connected(1, 0.0), wire.Hello)
-    parts = list_sent(
-        session.on_message(1, replace(build_welcome(), capabilities=capabilities), 0), wire.Held
-    )
+    parts = list_sent(session.on_message(1, build_welcome(), 0), wire.Held)
     assert hello.held_parts > 0
-    assert len(parts) == (hello.held_parts if capabilities else 0)
-    if capabilities:
-        assert {key for part in (hello, *parts) for key in part.held} == everything
+    assert len(parts) == hello.held_parts
+    assert {key for part in (hello, *parts) for key in part.held} == everything
 
     session.on_message(1, wire.Snapshot(build_revision(1), tuple(mounted)), 0.0)
     results = tuple(
@@ -151,9 +145,8 @@ def test_failed_secret_delivery_is_retried_when_space_is_freed() -> None:
 
 
 def test_agent_fetches_secrets_in_batches_if_they_do_not_fit_in_memory_together() -> None:
-    """Managers of earlier releases send all the secret values that a node lacks at once, which may
-    exceed the agent's memory limit. The agent must write those that fit, discard the rest, and then
-    ask for the rest again.
+    """The values that a manager sends at once may exceed the agent's memory limit. The agent must
+    write those that fit, discard the rest, and then ask for the rest again.
     """
     session = Session(with_facts(FACTS, staged_bytes=2_500), None, (), None, lambda: 0.5)
     session.on_connected(1, 0.0)

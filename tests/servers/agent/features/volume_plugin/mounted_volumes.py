@@ -28,7 +28,6 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 @pytest.fixture
 async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
     async with serve_peer(TlsPeer(ASSIGNED)) as running:
-        running.notified = []
         enrol_agent(config, running)
         yield running
 

@@ -142,7 +142,6 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 async def node(config: AgentConfig, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setattr(signed_images, "RECHECK_S", 0.1)
     async with serve_peer(TlsPeer()) as manager:
-        manager.notified = []
         enrol_agent(config, manager)
         made = Node(config, manager)
         async with await asyncio.start_unix_server(made.serve_engine, config.engine_socket):

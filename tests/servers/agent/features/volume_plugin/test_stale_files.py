@@ -83,7 +83,6 @@ class Node:
 async def node(config: AgentConfig) -> AsyncIterator[Node]:
     assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001)
     async with serve_peer(TlsPeer(assigned)) as manager:
-        manager.notified = []
         enrol_agent(config, manager)
         async with run_agent(config):
             await poll_until(lambda: bool(manager.acks))

@@ -133,14 +133,14 @@ async def test_failure_to_reload_a_service_after_a_rotation_is_reported_to_the_m
             process = await start_exec(config, "sh", "-c", "echo ready; read line")
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"
-            # A 0.1.0 manager gets no such report, and the session stays open.
             await rotate(manager, red)
-            notified = manager.notified = []
-            await manager.cut()
+            notified = manager.notified
             error = "no program handles SIGHUP; the command ended with exit status 3"
-            await poll_until(
-                lambda: notified == [OnChangeResult(RED, (VersionKey("a", 2),), error)]
-            )
+            failed = OnChangeResult(RED, (VersionKey("a", 2),), error)
+            await poll_until(lambda: failed in notified)
+            notified.clear()
+            await manager.cut()
+            await poll_until(lambda: notified == [failed])
             await wait_for_exit(process, b"\n")
             fixed.touch()
             await rotate(manager, red, 3)
@@ -159,8 +159,7 @@ async def test_failed_reload_command_is_reported_again_after_the_service_is_upda
     failed = OnChangeResult(RED, (VersionKey("a", 2),), "the command ended with exit status 3")
     async with run_agent_with(config, red) as manager:
         await rotate(manager, red)
-        notified = manager.notified = []
-        await manager.cut()
+        notified = manager.notified
         await poll_until(lambda: notified == [failed])
         for version, spec_number, command in (
             (2, 2, red.on_change_command),
