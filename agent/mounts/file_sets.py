@@ -23,11 +23,9 @@ from strongroom.cluster.protocol.wire import (
 )
 
 SIGNED_MARK: Final = b"\xc1"
-"""A prefix for the `..manifest` file of a service that requires signed container images.
+"""The prefix that agents up to 0.9.0 put before the `..manifest` of a service with signed images.
 
-Older agents cannot check images, so they must not serve this service's files after a downgrade. The
-prefix makes the manifest invalid msgpack. An older agent therefore fails to decode it, and wipes
-the files.
+It is not valid msgpack. An agent that did not skip it would wipe the mounts that it takes over.
 """
 _AGENT_ONLY: Final = 0o400
 
@@ -64,8 +62,7 @@ def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
 
 def encode_manifest(service: ServiceAssignment) -> bytes:
     """Serialise `service` as the content of the `..manifest` file in the service's tmpfs."""
-    mark = b"" if service.signing is None else SIGNED_MARK
-    return mark + msgspec.msgpack.encode(service)
+    return msgspec.msgpack.encode(service)
 
 
 def check_certificate(

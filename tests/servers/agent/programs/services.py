@@ -98,6 +98,26 @@ async def start_exec(config: AgentConfig, *command: str) -> asyncio.subprocess.P
     return await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe, stderr=pipe)
 
 
+def build_command_of_agent(run_dir: Path, name: str, service_id: str) -> list[str]:
+    """Return the words before a command that make it run as a health check of the agent does."""
+    script = (
+        "import os, pathlib, sys; from strongroom.agent.cli import forks; "
+        "run_dir, name, service_id, *command = sys.argv[1:]; forks.import_for_exec(); "
+        "given = forks.Arguments(name, command, pathlib.Path(run_dir), os.getppid(), service_id); "
+        "sys.exit(forks.execute(given))"
+    )
+    return [sys.executable, "-c", script, str(run_dir), name, service_id]
+
+
+async def start_command_of_agent(
+    run_dir: Path, name: str, service_id: str, *command: str
+) -> asyncio.subprocess.Process:
+    pipe, words = asyncio.subprocess.PIPE, build_command_of_agent(run_dir, name, service_id)
+    return await asyncio.create_subprocess_exec(
+        *words, *command, stdin=pipe, stdout=pipe, stderr=pipe
+    )
+
+
 async def hold_slot(
     scheduler: CommandScheduler, began: list[int], number: int, *, is_check: bool = True
 ) -> None:

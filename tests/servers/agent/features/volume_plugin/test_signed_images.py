@@ -7,12 +7,12 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from strongroom.agent.features.volume_plugin import signed_images
 from strongroom.agent.features.volume_plugin.image_rules import Access
 from strongroom.agent.features.volume_plugin.signed_images import ImageGate
+from strongroom.agent.mounts import file_sets
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
 from tests.harness.clients.signing import make_digest
@@ -247,12 +247,16 @@ async def test_allow_empty_volume_option_does_not_bypass_image_signature_check(n
         assert "is held" in await node.start("web", GOOD, **options)
 
 
+@pytest.mark.parametrize("prefix", [b"", b"\xc1"], ids=["mounted today", "mounted by 0.9.0"])
 async def test_agent_restarted_without_a_manager_still_keeps_secrets_from_unsigned_images(
-    node: Node,
+    node: Node, monkeypatch, prefix
 ):
     node.store(build_team(GOOD))
-    async with node.run_agent():
-        await node.start("web", GOOD)
+    encode = file_sets.encode_manifest
+    with monkeypatch.context() as earlier:
+        earlier.setattr(file_sets, "encode_manifest", lambda service: prefix + encode(service))
+        async with node.run_agent():
+            await node.start("web", GOOD)
     async with node.run_without_manager():
         assert await node.start("web", GOOD) == ""
         assert "is not signed" in await node.start("moved", BAD)
@@ -260,10 +264,6 @@ async def test_agent_restarted_without_a_manager_still_keeps_secrets_from_unsign
     async with node.run_without_manager():
         assert "its signing policy is not known" in await node.start("moved", BAD)
         assert node.values() == {A_1}
-    # As 0.2.0 reads it, which wipes a mount whose manifest it cannot decode.
-    manifest = (node.config.mount_root / "red" / "..data" / "..manifest").read_bytes()
-    with pytest.raises(msgspec.DecodeError):
-        msgspec.msgpack.decode(manifest, type=wire.ServiceAssignment)
     async with node.run_without_manager(engine_socket=None):
         assert node.values() == set()
         assert not (node.config.mount_root / "red").exists()

@@ -42,16 +42,18 @@ async def assign(manager, assignment):
 
 
 @pytest.mark.threat("T-146")
+@pytest.mark.parametrize("suffix", ["", "?"], ids=["saved today", "saved by 0.9.0"])
 async def test_volume_that_requires_a_label_gets_no_secrets_from_a_service_without_the_label(
-    config, manager
+    config, manager, suffix
 ):
     async with run_agent(config):
         await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)
         path = await mount_volume(config, **DEMAND)
         assert (path / "a").read_bytes() == A_1
-    # An earlier release reads this file too, and ignores the labels.
-    assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
+    saved = config.data_dir / "volumes.json"
+    (volume,) = json.loads(saved.read_text())
+    saved.write_text(json.dumps([volume | {"service": volume["service"] + suffix}]))
     async with run_agent(config):
         await poll_until(lambda: len(manager.acks) == 3)
         await assign(manager, REDS)
@@ -75,19 +77,6 @@ async def test_disabling_the_label_check_lets_secrets_of_the_wrong_team_into_a_v
         monkeypatch.setattr(volumes, "_service_of", lambda volume, named: named.get(volume.service))
         await assign(manager, replace(REDS, spec_number=2))
         assert (path / "a").read_bytes() == A_2
-
-
-async def test_agent_remembers_service_labels_when_a_manager_of_an_earlier_release_omits_them(
-    config, manager
-):
-    async with run_agent(config):
-        await poll_until(lambda: manager.acks)
-        await assign(manager, BLUES)
-        path = await mount_volume(config, **DEMAND)
-        await assign(manager, replace(BLUES, labels=(), files=REDS.files))
-        assert (path / "a").read_bytes() == A_2
-        await assign(manager, replace(BLUES, labels=(), spec_number=2))
-        assert not (path / "a").exists()
 
 
 @pytest.mark.threat("T-146")

@@ -1,7 +1,6 @@
 """A service's uid has a name, a group and a home, which only its programs see."""
 
 import asyncio
-import os
 import pwd
 import shlex
 import sys
@@ -11,6 +10,7 @@ import pytest
 
 from strongroom.agent.programs.confinement.account import choose_user_name
 from tests.harness.components.node import running_node, wait_for_exit
+from tests.servers.agent.programs.services import build_command_of_agent
 
 HOME = "/run/strongroom-exec/home"
 
@@ -21,13 +21,16 @@ async def node(tmp_path):
         yield running
 
 
-async def start(node, script, *flags, prepare="true"):
+async def start(node, script, *flags, prepare="true", is_health_check=False):
     """Start the shell script `script` under `strongroom-agent exec`, and return the process.
 
     It starts in a new mount namespace, in which the shell commands `prepare` first run as root.
     """
     words = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
-    words += ["--run-dir", str(node.run_directory), *flags, "--", "sh", "-ec", script]
+    words += ["--run-dir", str(node.run_directory), *flags, "--"]
+    if is_health_check:
+        words = build_command_of_agent(node.run_directory, "red", node.ids["red"])
+    words += ["sh", "-ec", script]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
     outer = f"{prepare}\nexec {shlex.join(words)}"
     return await asyncio.create_subprocess_exec(
@@ -38,8 +41,8 @@ async def start(node, script, *flags, prepare="true"):
 @pytest.mark.parametrize("is_health_check", [False, True])
 async def test_service_uid_gets_user_name_and_writable_home_directory(node, is_health_check):
     script = "touch ~red/file; echo $(id -un) $(id -gn) $USER $LOGNAME $HOME ~red $(id -un 0)"
-    flags = ("--ends-with", str(os.getpid())) if is_health_check else ()
-    done = await wait_for_exit(await start(node, script, *flags, prepare="umask 077"))
+    process = await start(node, script, prepare="umask 077", is_health_check=is_health_check)
+    done = await wait_for_exit(process)
     assert done.stdout == f"red red red red / {HOME} root\n"
     assert done.stderr == ""
 
@@ -74,7 +77,7 @@ def test_service_user_name_never_collides_with_existing_account_or_group():
 
 async def test_no_passwd_entry_is_added_if_the_hosts_name_service_already_knows_the_uid(node):
     node.control._describe = lambda name: replace(node.describe(name), has_account=True)
-    process = await start(node, "grep -c ^red: /etc/passwd", "--ends-with", str(os.getpid()))
+    process = await start(node, "grep -c ^red: /etc/passwd", is_health_check=True)
     assert (await wait_for_exit(process)).stdout == "0\n"
 
 
