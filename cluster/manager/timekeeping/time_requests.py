@@ -1,12 +1,10 @@
 """Reads another manager's system time from the headers of a response from `/healthz`.
 
-Managers of all releases send a `Date` header. That header is updated only once a second, so it is
-wrong just after the clock jumps or the process is paused. Newer releases therefore add a header
-with the exact time. Source: ADR 0035.
+The `Date` header is updated only once a second, so it is wrong just after the clock jumps or the
+process is paused. Managers therefore add a header with the exact time. Source: ADR 0035.
 """
 
 import asyncio
-from email.utils import parsedate_to_datetime
 from typing import Final
 
 from starlette.types import Message, Send
@@ -70,11 +68,9 @@ async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
             response.feed(await reader.read(4_096))
     finally:
         writer.transport.abort()
-    if response.status != _OK:
+    if response.status != _OK or TIME_HEADER not in response.headers:
         raise Unavailable
-    if TIME_HEADER in response.headers:
-        return int(response.headers[TIME_HEADER]) / 1_000
-    return parsedate_to_datetime(response.headers.get("date", "")).timestamp()
+    return int(response.headers[TIME_HEADER]) / 1_000
 
 
 def require_identity(server: SpiffeId, manager: ManagerRecord) -> None:

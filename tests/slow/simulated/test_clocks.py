@@ -166,14 +166,6 @@ def test_rotation_right_after_a_clock_jump_does_not_expire_the_old_secret_versio
     assert three.has_previous()
 
 
-def test_time_of_managers_on_older_releases_is_read_from_their_http_date_header(three, monkeypatch):
-    monkeypatch.setattr(time_requests, "add_time", lambda send, _machine: send)
-    monkeypatch.setattr(clocks, "REMEMBER_S", 0)
-    three.set_clock("m1", WEEKS_S)
-    three.wait(5)
-    assert three.error_s("m1") == 0
-
-
 @pytest.mark.threat("T-214")
 @pytest.mark.control(
     "T-214", without="cluster/manager/timekeeping/time_requests.py::require_identity"
