@@ -193,7 +193,7 @@ async def test_secret_that_a_service_needs_for_rollback_cannot_be_removed(lab: C
     await lab.services.update(lab.context(), "web", build_service_draft("web"))
     with pytest.raises(SecretInUse, match="previous spec of service 'web'"):
         await lab.secrets.remove(lab.context(), "db")
-    await lab.services.update(lab.context(), "web", build_service_draft("web"))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2))
     await lab.secrets.remove(lab.context(), "db")
     assert lab.secrets.list(AUDITOR).entries == []
     assert len(lab.view.secret_values) == 0
