@@ -1,83 +1,102 @@
-"""Code must ask whether a field can be stored, rather than compare store format numbers."""
+"""Whatever a release stored must still open, and mean the same.
 
-import ast
-import re
+`tests/vectors/record_fields.json` lists the fields that each released store format introduced, as
+`name` or `name=default`. It changes only when a further format is released.
+"""
 
-import pytest
+import json
+from pathlib import Path
 
-from strongroom.cluster.store.records.codec import FORMAT_OF
-from tests.rules.imports import find_nodes
+import msgspec
 
-DEFINITIONS = {"cluster/seal/keyring.py", "cluster/store/records/codec.py"}
-NUMBERED = {
-    "cluster/backup/creating.py: FORMAT_3": "backups contain audit exports, which are no records",
-    "cluster/backup/export_copies.py: FORMAT_3": "managers copy audit exports from each other",
-    "cluster/control/operations/configs.py: FORMAT_3": "new syntax inside a template's text",
-    "cluster/control/operations/operators.py: FORMAT_2": "new values of the old field `role`",
-    "cluster/control/operations/scheduled.py: FORMAT_2": "new values of the old field `generator`",
-    "cluster/cli/delivery/restrictions.py: _FORMAT_WITH_CONFINEMENT": "a client has no view",
-    "cluster/control/operations/upgrade.py: NEWEST_FORMAT": "finishes the upgrade",
-    "cluster/manager/reporting/status.py: NEWEST_FORMAT": "reports an unfinished upgrade",
+from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
+from strongroom.cluster.store.records.audit import AuditRecord
+from strongroom.cluster.store.records.codec import RECORD_TYPES
+from tests.harness.documentation.declared_fields import list_fields
+from tests.harness.release.releases import PREVIOUS
+
+FORMATS = json.loads((Path(__file__).parents[1] / "vectors/record_fields.json").read_text())
+RELEASED = {
+    f"{struct}.{text.partition('=')[0]}": (int(number), text)
+    for number, structs in FORMATS.items()
+    for struct, texts in structs.items()
+    for text in texts.split()
 }
-"""Each remaining use of a format's number, with the reason why no field's name can replace it."""
-STORE_FORMAT = re.compile(r"((view|keyring)\.format|store_format|read_status\(\)\)\['format'\])$")
+"""The format that introduced each field, and the field as that file lists it."""
+FIELDS = {
+    declared.path: declared
+    for kind, record in (*RECORD_TYPES.items(), ("audit", AuditRecord))
+    for declared in list_fields(record, kind)
+}
 
 
-def get_name(node):
-    return getattr(node, "id", getattr(node, "attr", ""))
+def describe(declared):
+    """Return a field as `record_fields.json` lists it."""
+    field = declared.field
+    text = field.encode_name
+    if not field.required:
+        has_factory = field.default_factory is not msgspec.NODEFAULT
+        default = field.default_factory() if has_factory else field.default
+        text += "=" + msgspec.json.encode(default).decode()
+    return text
 
 
-def list_arguments(module, function, position):
-    calls = find_nodes(module, ast.Call)
-    return [call.args[position] for call in calls if get_name(call.func) == function]
+def get_format(path):
+    return RELEASED[path][0] if path in RELEASED else NEWEST_FORMAT
 
 
-def list_format_numbers(module):
-    """Return the constants in `module` that serve as store format versions, such as `FORMAT_2`."""
-    names = find_nodes(module, ast.Name, ast.Attribute)
-    nodes = {node for node in names if re.fullmatch(r"FORMAT_\d+", get_name(node))}
-    nodes.update(list_arguments(module, "require_format", 1))
-    for comparison in find_nodes(module, ast.Compare):
-        sides = (comparison.left, *comparison.comparators)
-        if any(STORE_FORMAT.search(ast.unparse(side)) for side in sides):
-            nodes.update(sides)
-    return [
-        ast.unparse(node)
-        for node in nodes
-        if isinstance(node, ast.Constant) or get_name(node).isupper()
+def list_later_fields():
+    """Return the fields that are newer than the struct that declares them."""
+    later = []
+    for path, declared in FIELDS.items():
+        struct = path.rpartition(".")[0]
+        siblings = (f"{struct}.{field.encode_name}" for field in declared.struct.fields)
+        if get_format(path) > min(map(get_format, siblings)):
+            later.append(declared)
+    return later
+
+
+def test_every_released_format_is_listed():
+    assert list(map(int, FORMATS))[: PREVIOUS.store_format] == list(
+        range(FIRST_FORMAT, PREVIOUS.store_format + 1)
+    )
+
+
+def test_no_released_field_disappears_or_changes_its_default():
+    released = {path: text for path, (_, text) in RELEASED.items()}
+    assert {path: describe(FIELDS[path]) for path in released if path in FIELDS} == released
+
+
+def test_new_field_has_a_format_that_is_not_released():
+    """Managers with the same format share a store, and drop the fields that they do not know."""
+    if str(NEWEST_FORMAT) in FORMATS:
+        unlisted = [path for path in FIELDS if path not in RELEASED]
+        assert unlisted == [], "raise NEWEST_FORMAT in cluster/seal/keyring.py"
+
+
+def test_field_that_was_added_to_a_released_struct_has_a_default():
+    assert [declared.path for declared in list_later_fields() if declared.field.required] == []
+
+
+def test_struct_that_is_stored_as_an_array_keeps_the_order_of_its_released_fields():
+    arrays = [path for path, declared in FIELDS.items() if declared.struct.array_like]
+    for struct in {path.rpartition(".")[0] for path in arrays}:
+        declared = [path for path in arrays if path.rpartition(".")[0] == struct]
+        released = [path for path in RELEASED if path.rpartition(".")[0] == struct]
+        assert declared[: len(released)] == released
+
+
+def test_field_that_was_added_to_audit_records_is_not_encoded_while_it_has_its_default():
+    """An audit record's digest is computed from its encoding, which must therefore never change.
+
+    msgspec recognises a default by its identity, which is unreliable for a float.
+    """
+    wrong = [
+        declared.path
+        for declared in list_later_fields()
+        if declared.path.startswith("audit.")
+        if declared.struct.array_like
+        or not declared.struct.cls.__struct_config__.omit_defaults
+        or isinstance(declared.field.default, float)
     ]
-
-
-def test_store_format_checks_in_the_code_refer_only_to_known_record_fields(modules):
-    paths = {
-        ast.literal_eval(argument)
-        for module in modules.values()
-        for function, position in (("can_store", 0), ("require_storable", 1))
-        for argument in list_arguments(module, function, position)
-    }
-    assert paths >= {"secret.revocations", "team"}
-    assert paths - FORMAT_OF.keys() == set()
-
-
-def test_store_format_numbers_appear_only_in_allowlisted_code(modules):
-    found = [
-        f"{path}: {number}"
-        for path, module in modules.items()
-        if path not in DEFINITIONS
-        for number in list_format_numbers(module)
-    ]
-    assert sorted(found) == sorted(NUMBERED), "use `view.can_store` or `require_storable`"
-
-
-@pytest.mark.parametrize(
-    "code",
-    [
-        "view.format < FORMAT_3",
-        "number >= keyring.FORMAT_3",
-        "3 <= self.store.view.format",
-        "store_format > FIRST_FORMAT",
-        "require_format(view, 3, 'a note')",
-    ],
-)
-def test_scan_for_store_format_numbers_detects_each_way_of_writing_them(code):
-    assert len(list_format_numbers(ast.parse(code))) == 1
+    assert wrong == []
