@@ -302,8 +302,8 @@ def test_commands_create_deliver_rotate_and_remove_a_secret(site: CommandLineSit
     assert shown["used_by"] == ["web"]
     assert "web" in admin.refused(1, "secret", "rm", "db-password")
     output = admin.ok("service", "update", "web", "--constraint", "node.name==n1")
-    assert output.startswith("spec 2 on 1 of 1 node")
-    assert admin.ok("service", "rollback", "web").startswith("spec 3 on 1 of 1 node")
+    assert output.startswith("settings v2 on 1 of 1 node")
+    assert admin.ok("service", "rollback", "web").startswith("settings v3 on 1 of 1 node")
     assert admin.ok("service", "rm", "web") == "service web removed\n"
     wait_until(lambda: admin.run("secret", "rm", "db-password").code == 0, "it can be removed")
 

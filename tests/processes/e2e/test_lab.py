@@ -141,8 +141,7 @@ def list_tutorial_commands() -> list[tuple[str, str]]:
 def follow_tutorial(place: LabSandbox, command: str) -> str:
     """Run a command in the lab's environment; return its output as a terminal would show it."""
     done = run_to_completion(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
-    shown = re.sub(r"(?m)^spec (?=\d)", "settings v", done.stdout)
-    return re.sub(r"(?m)^strongroom: ", "", shown)
+    return re.sub(r"(?m)^strongroom: ", "", done.stdout)
 
 
 def mask_durations(text: str) -> str:

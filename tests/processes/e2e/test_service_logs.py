@@ -63,7 +63,7 @@ def test_service_logs_command_shows_program_output_with_secrets_redacted(cluster
     admin.ok("service", "create", "web", "--secret", "db", "--uid", UID)
     refused = admin.refused(1, "service", "logs", "web")
     assert "keeps no log" in refused
-    assert admin.ok("service", "update", "web", "--logs").startswith("spec 2 on 1 of 1 node")
+    assert admin.ok("service", "update", "web", "--logs").startswith("settings v2 on 1 of 1 node")
     with run_program(admin, agent) as process:
         wait_until(lambda: "login with hunter22" in process.text(), "it goes where exec prints")
         wait_until(lambda: len(fetch_logs(admin)) == 2, "both lines are kept")

@@ -139,11 +139,11 @@ def test_permission_errors_match_the_troubleshooting_page(machine: Machine) -> N
         f" | {as_bob} strongroom operator enrol --manager 10.0.0.1:7444"
         " && strongroom team create blue --member bob --grant team=blue:control"
     )
-    assert require_quote(here, "may not do") in capture_output(
+    assert require_quote(here, "a caller of role") in capture_output(
         machine, f"{as_bob} strongroom node ls"
     )
     assert "member" in machine.ok(f"{as_bob} {require_quote(here, 'strongroom context ls')}")
-    refusal = require_quote(here, "is not permitted on this object, or there is no such object")
+    refusal = require_quote(here, "with this object, or there is no such object")
     assert refusal in capture_output(machine, f"{as_bob} strongroom secret inspect db")
 
 

@@ -81,7 +81,7 @@ def test_service_is_still_created_if_service_create_times_out_waiting_for_a_node
         4, "service", "create", "nowhere", "--secret", "credential",
         "--constraint", "node.labels.zone==moon", "--uid", "22002", "--timeout", "1s",
     )  # fmt: skip
-    assert "1 of 1 replicas wait for a node: no node satisfies node.labels.zone==moon" in error
+    assert "its task waits for a node: no node satisfies node.labels.zone==moon" in error
     assert shell.json("service", "inspect", "nowhere")["name"] == "nowhere"
     shell.ok("node", "label", "n1", "--label-add", "zone=moon")
     wait_until(

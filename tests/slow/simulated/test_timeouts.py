@@ -120,7 +120,7 @@ def test_rotation_progress_comes_from_another_manager_if_the_first_freezes(prepa
     monkeypatch.setattr(HOOK_CALL, hang)
     done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
     assert done.code == 4, done
-    assert "is in step prepare" in done.stderr, done
+    assert "waiting for its hook to add the value" in done.stderr, done
 
 
 def test_one_timeout_covers_all_rollouts_started_by_a_secret_import(prepare):

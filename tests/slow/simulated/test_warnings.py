@@ -56,4 +56,4 @@ def test_rollback_to_a_compromised_secret_version_prints_a_warning(cluster, admi
     assert f"version 1 primary again, {exposed}" in at_terminal("rollout", "inspect", rollout)
     message = at_terminal("rollout", "rollback", rollout)
     assert f"version 1 primary again, {exposed}" in message
-    assert "rolled back by operator/admin" in message
+    assert "version 2 is rolled back" in message

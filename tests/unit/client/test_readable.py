@@ -1,9 +1,9 @@
-"""Human-readable formatting of times, durations and sizes."""
+"""Human-readable formatting of times, durations, sizes and identities."""
 
 import pytest
 from jinja2.filters import do_filesizeformat
 
-from strongroom.cluster.client.readable import relative_time, size
+from strongroom.cluster.client.readable import format_times_and_names, relative_time, size
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.parsing import duration_s, format_duration
 
@@ -36,3 +36,25 @@ def test_formatted_duration_parses_to_the_same_value(seconds):
 @pytest.mark.parametrize("count", [0, 1, 2, 1_023, 1_024, 511_999, 2**31, 2**41])
 def test_size_is_formatted_in_binary_units(count):
     assert size(count) == do_filesizeformat(count, binary=True).replace("Byte", "byte")
+
+
+@pytest.mark.parametrize(
+    ("message", "shown"),
+    [
+        ("it expires 2027-01-02T21:20:55.961Z; go", "it expires 2027-01-02 21:20:55 UTC; go"),
+        ("paused by spiffe://test.strongroom/operator/admin", "paused by operator/admin"),
+    ],
+)
+def test_times_and_identities_in_a_message_are_formatted(message, shown):
+    assert format_times_and_names(message) == shown
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "run `strongroom audit query --since 2027-01-02T21:20:55Z --caller spiffe://a/operator/b`",
+        "backup-2027-01-02T21:20:55Z.bin and 2027-01-02T21:20:55Z.bin and at=2027-01-02T21:20:55Z",
+    ],
+)
+def test_commands_and_file_names_in_a_message_stay(message):
+    assert format_times_and_names(message) == message

@@ -366,22 +366,22 @@ async def test_status_reports_a_service_with_missing_tasks_as_unhealthy_and_says
         record = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
         await write_records(cluster, record)
     assert (await fetch_findings(cluster))[
-        "services that lack tasks: 2; see `strongroom service ls`"
+        "services that lack nodes: 2; see `strongroom service ls`"
     ] == "unhealthy"
     shown: Any = await build_status(cluster).read(build_operator("dan", Role.DEPLOYER, team="red"))
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why == (
-        "service web lacks tasks: 1 of 1 replicas wait for a node: the cluster has no node; "
+        "service web lacks nodes: its task waits for a node: the cluster has no node; "
         "add one with `strongroom-agent join`"
     )
     shown = await build_status(cluster).read(build_operator("aud", Role.AUDITOR))
     assert [
         finding["why"].partition(":")[0]
         for finding in shown["findings"]
-        if "tasks" in finding["why"]
+        if finding["code"] == "service_lacks_tasks"
     ] == [
-        "service db lacks tasks",
-        "service web lacks tasks",
+        "service db lacks nodes",
+        "service web lacks nodes",
     ]
 
 
@@ -397,9 +397,9 @@ async def test_status_reports_missing_tasks_for_a_service_whose_node_is_down(
         created_at=0.0,
     )
     await write_records(cluster, build_node_record("n1"), web, task)
-    assert not any("lack tasks" in why for why in await fetch_findings(cluster))
+    assert not any("lack nodes" in why for why in await fetch_findings(cluster))
     await write_records(cluster, build_node_status("n1", NodeState.DOWN))
-    assert any("lack tasks: 1" in why for why in await fetch_findings(cluster))
+    assert any("lack nodes: 1" in why for why in await fetch_findings(cluster))
 
 
 async def test_only_authorised_callers_see_which_secrets_an_evicted_node_had(

@@ -299,7 +299,7 @@ def test_progress_bars_are_drawn_on_a_terminal_and_erased_at_the_end(
     stub_slow_rollback(manager)
     assert run("service", "rollback", "web").code == 0
     drawn = terminal.getvalue()
-    assert "spec 3: 0 of 1 node" in drawn
+    assert "settings v3: 0 of 1 node" in drawn
     assert "n1 (web)  [>" in drawn
     assert terminal.screen() == ["settings v3 on 1 of 1 node in 1.0 s"]
 

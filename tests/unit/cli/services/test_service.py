@@ -137,7 +137,7 @@ def test_service_update_changes_only_the_fields_of_the_given_flags(
     stub_service(manager)
     done = run("service", "update", "web", *words)
     assert done.code == 0
-    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
+    assert done.out == "settings v2 on 1 of 1 node in 1.2 s\n"
     sent = manager.requests[1].json
     assert sent == {"spec": {"name": "web", **SPEC, **changes}, "expected_spec_number": 1}
 
@@ -388,7 +388,7 @@ def test_service_rollback_prints_no_diff_if_the_service_was_changed_again_meanwh
 ):
     stub_service(manager)
     done = run("service", "update", "web", "--rollback")
-    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
+    assert done.out == "settings v2 on 1 of 1 node in 1.2 s\n"
     assert done.err == ""
 
 

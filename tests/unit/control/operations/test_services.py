@@ -31,7 +31,7 @@ async def test_update_with_unchanged_spec_keeps_the_rollback_target(lab: Control
     await lab.create_service("web", replicas=1)
     await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2))
     draft = build_service_draft("web", replicas=2)
-    again = await lab.services.update(lab.context(), "web", draft, skip_same=True)
+    again = await lab.services.update(lab.context(), "web", draft)
     assert again.body["unchanged"] is True
     assert again.body["spec_number"] == 2
     await lab.services.rollback(lab.context(), "web")
@@ -273,7 +273,7 @@ async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
 
 async def test_service_inspect_shows_how_many_replicas_wait_for_a_node(lab: ControlLab) -> None:
     await lab.create_service("web")
-    assert "1 of 1 replicas wait" in str(lab.services.inspect(AUDITOR, "web")["waiting"])
+    assert "its task waits" in str(lab.services.inspect(AUDITOR, "web")["waiting"])
     await lab.join("n1")
     await lab.run_rounds(lab.duty())
     assert lab.services.inspect(AUDITOR, "web")["waiting"] == ""

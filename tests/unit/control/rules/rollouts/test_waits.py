@@ -21,7 +21,7 @@ async def test_rollout_reports_waiting_for_a_replica_without_a_node(lab: Control
     created = await lab.services.create(lab.context(), build_service_draft("web", replicas=2))
     rollout, duty = str(created.body["rollout"]), lab.duty()
     await lab.run_rounds(duty)
-    shortage = "1 of 2 replicas wait for a node: every ready node has a task of it already"
+    shortage = "1 of 2 replicas waits for a node: every ready node has a task of it already"
     assert (
         inspect_rollout(lab, rollout)["waiting"] == f"files are not confirmed yet on n1; {shortage}"
     )
