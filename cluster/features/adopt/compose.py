@@ -147,7 +147,7 @@ def _run_with_compose_messages(args: Namespace) -> int:
 def _up(args: Namespace) -> int:
     name, node, owner = _read_names(args)
     timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
-    # Compose passes lists in random order, which earlier managers take for another spec.
+    # Compose passes lists in random order; sorted, the same file always gives the same spec.
     references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
     labels = dict(map(label, args.label))
     wanted = ServiceDraft(
@@ -223,8 +223,7 @@ def _explain_foreign(connection: Connection, service: api.Service, given: Mappin
         return conflict
     others = {key: value for key, value in present.items() if key not in given}
     if others:
-        # An older manager does not say which labels give rights, so all count.
-        owning = connection.send(api.inspect_service(service["name"])).get("owner_labels", others)
+        owning = connection.send(api.inspect_service(service["name"]))["owner_labels"]
         others = {key: value for key, value in others.items() if key in owning}
     return f"has the label {cell(others)}, which the compose file does not give" if others else ""
 

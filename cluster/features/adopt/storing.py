@@ -253,8 +253,7 @@ class Objects:
         """
         labels = {**self._given, LABEL: self._adoption.owner}
         warnings = {name: {read_once.LABEL: kind} for name, kind in self._read_once.items()}
-        for name in self.find_unlabelled():
-            self._connection.send(secrets.label_secret(name, body=LabelChange(add=warnings[name])))
+        # Values first: if the managers refuse to import them, nothing has changed.
         missing = [
             Value(name, value, labels=_as_pairs(warnings.get(name, {}) | labels))
             for name, value in self._values.items()
@@ -268,6 +267,8 @@ class Objects:
                 if self._read_once.get(secret.name) == read_once.KEY:
                     terms = secrets.VersionTerms(keep=read_once.KEEP_FOR_KEYS)
                     self._connection.send(secrets.update_secret(secret.name, body=terms))
+        for name in self.find_unlabelled():
+            self._connection.send(secrets.label_secret(name, body=LabelChange(add=warnings[name])))
         specs = {}
         for move in self._adoption.moves:
             templates = self._new_templates(move)

@@ -74,6 +74,7 @@ def test_compose_up_keeps_service_settings_that_an_operator_made(
     assert update["spec"] == {
         "name": "db",
         "global": True,
+        "replicas": None,
         "references": [{"source": "a"}, {"source": "b"}],
         "constraints": ["node.name==n1"],
         "labels": {"compose": "shop@n1"},
@@ -99,8 +100,8 @@ def stub_service(manager, labels, shown=None, **spec):
 @pytest.mark.threat("T-145")
 @pytest.mark.parametrize(
     ("options", "shown"),
-    [((), {"owner_labels": ["team"]}), ((), {}), (("--label=team=blue",), {"owner_labels": []})],
-    ids=["not given", "older manager", "another value"],
+    [((), {"owner_labels": ["team"]}), (("--label=team=blue",), {"owner_labels": []})],
+    ids=["not given", "another value"],
 )
 def test_compose_up_and_down_do_not_change_a_service_of_another_team(
     run, manager, context, options, shown

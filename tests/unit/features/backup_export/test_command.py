@@ -6,10 +6,10 @@ import pty
 import shutil
 import sys
 import tempfile
+from base64 import b64decode
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
@@ -87,18 +87,22 @@ def _run_into(run: Run, descriptor: int, *words: str, stdin: bytes = KEY) -> Com
 
 def _accept_secrets(manager: Canned) -> None:
     manager.on("GET /v1/secrets", lambda _: (200, {"secrets": []}))
-    manager.on("POST /v1/secrets", lambda _: (201, {"version": 1}))
+    manager.on(
+        "POST /v1/imports/secrets",
+        lambda request: (201, {"secrets": [{"version": 1} for _ in request.json["secrets"]]}),
+    )
 
 
 def _list_created_secrets(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
     """Return the value and labels of each secret that the fake manager was asked to create, by
     name.
     """
-    posted = [
-        request for request in manager.requests if request.path.startswith("/v1/secrets?name=")
-    ]
-    queries = [(parse_qs(urlsplit(request.path).query), request.body) for request in posted]
-    return {query["name"][0]: (body, query.get("label", [])) for query, body in queries}
+    return {
+        secret["name"]: (b64decode(secret["value"]), secret["labels"])
+        for request in manager.requests
+        if request.path == "/v1/imports/secrets"
+        for secret in request.json["secrets"]
+    }
 
 
 async def test_export_and_import_preserve_every_name_value_and_label(

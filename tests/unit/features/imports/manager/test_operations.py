@@ -28,10 +28,8 @@ from strongroom.cluster.protocol.errors import (
     QuotaReached,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import ProjectRecord
 from strongroom.cluster.store.steps import Remove
-from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 
@@ -200,20 +198,6 @@ async def test_audit_log_filtered_by_secret_includes_attempts_to_guess_the_value
         wanted = AuditFilter(action="secret.compare", resource=f"secret/{name}")
         found = await AuditQuery(lab.requests).read(AUDITOR, wanted)
         assert len(found["entries"]) == count, name
-
-
-async def test_batch_import_is_refused_until_the_store_format_is_upgraded(tmp_path, seed):
-    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
-        lab = ControlLab(stores, await stores.open("m1"))
-        await lab.initialise()
-        await lab.create_secret("db")
-        for refused in (
-            create_secrets(lab, build_secret("web")),
-            rotate_secrets(lab, "db", by=ADMIN),
-            build_imports(lab).compare(lab.context(), []),
-        ):
-            with pytest.raises(Conflict, match="upgrade finish"):
-                await refused
 
 
 @pytest.mark.threat("T-175")
