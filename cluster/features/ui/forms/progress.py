@@ -53,7 +53,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
         reached = "the new settings are on" if may_retain else outcome.reached
         lines.insert(0, describe_rollout(rollout, reached))
         waiting = rollout.get("waiting")
-        if outcome.service and not waiting:  # it has finished, or the managers are older
+        if outcome.service and not waiting:  # it has finished
             waiting = client.send(list_tasks(outcome.service)).get("waiting")
         if waiting:
             lines.append(Line("warn", waiting))

@@ -18,7 +18,7 @@ PROD = Commands("prod")
     ("message", "advice"),
     [
         (errors.ServiceNotFound().message, 'href="/services"'),
-        (describe_queue("db", {}), 'use <a href="/edit/rotate?secret=db"'),
+        (describe_queue("db", {"step": "retire"}), 'use <a href="/edit/rotate?secret=db"'),
         (
             *cautions.of_read_once({"name": "db", "read_once": read_once.PASSWORD}),
             'href="/edit/roll-back?secret=db"',

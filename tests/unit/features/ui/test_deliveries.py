@@ -135,23 +135,6 @@ def test_deliveries_page_shows_current_and_past_versions_per_node(page: Browser,
     assert page.get("/deliveries?at=yesterday").status == 400
 
 
-def test_deliveries_page_suggests_a_cli_command_if_the_manager_is_too_old(
-    page: Browser, manager: Canned
-) -> None:
-    manager.on("GET /v1/deliveries", (404, {"code": "not_found", "message": "no"}))
-    assert "<code data-copy>strongroom secret where NAME</code>" in page.get("/deliveries").text
-
-
-def test_deliveries_page_falls_back_to_prefix_search_on_older_manager(
-    page: Browser, manager: Canned
-) -> None:
-    old = {key: value for key, value in MATRIX.items() if key != "searched"}
-    manager.on("GET /v1/deliveries", (200, old))
-    assert "only by the start of the name" not in page.get("/deliveries").text
-    assert "only by the start of the name" in page.get("/deliveries?name=d").text
-    assert manager.requests[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
-
-
 def test_time_typed_by_the_user_is_converted_to_the_api_timestamp_format() -> None:
     assert moment("") is None
     assert moment("2026-01-01T03:00") == format_hour(3)
@@ -210,14 +193,6 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
-def test_node_page_explains_the_effect_of_eviction_even_if_the_manager_runs_an_old_release(
-    page: Browser, manager: Canned
-) -> None:
-    old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}
-    manager.on("GET /v1/nodes/n1/exposure", (200, old))
-    assert "rotates at once if it has a schedule" in page.get("/nodes/n1").text
-
-
 def test_list_of_nodes_holding_a_secret_is_paginated_by_the_manager(page: Browser, manager: Canned):
     where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
     manager.on("GET /v1/secrets/db/where", (200, where))
@@ -261,12 +236,13 @@ def test_hostile_text_is_escaped_on_delivery_secret_and_node_pages(page: Browser
     exposure = {
         "name": HOSTILE, "state": HOSTILE, "evicted_at": HOSTILE, "versions": HOSTILE,
         "live": HOSTILE, "held": HOSTILE, "same_name": [HOSTILE], "receipts": rows,
+        "eviction": [{"secret": HOSTILE, "versions": [HOSTILE], "rotates": True}],
     }  # fmt: skip
     matrix = {"name": HOSTILE, "must_rotate": HOSTILE, "receipts": rows}
     manager.on("GET /v1/deliveries", (200, {**MATRIX, "secrets": [matrix], "nodes": [HOSTILE]}))
     manager.on("GET /v1/secrets/db", (200, bad))
     manager.on("GET /v1/secrets/db/where", (200, {"receipts": rows, "left_out": 1}))
-    manager.on("GET /v1/nodes", (200, {"nodes": [node]}))
+    manager.on("GET /v1/search", (200, {"nodes": [node], "found": 1, "attention": {}}))
     manager.on("GET /v1/nodes/n1", (200, node))
     manager.on("GET /v1/nodes/n1/exposure", (200, exposure))
     for path in ("/deliveries", "/secrets/db", "/nodes", "/nodes/n1?secret=%3Cimg%3E"):

@@ -163,11 +163,6 @@ def test_diagram_shows_configured_manager_addresses_when_no_manager_is_available
     assert f"{manager.endpoint} waits for others" in text
 
 
-def test_diagram_page_suggests_node_ls_if_manager_is_too_old(page: Browser, manager: Canned):
-    manager.on("GET /v1/topology", (404, {"code": "not_found", "message": "no"}))
-    assert "<code data-copy>strongroom node ls</code>" in page.get("/picture").text
-
-
 @pytest.mark.threat("T-88")
 def test_hostile_text_is_escaped_in_diagram(page: Browser, manager: Canned) -> None:
     manager.follows_declarations = False  # also in place of numbers

@@ -1,21 +1,13 @@
-"""Tests searching, sorting and paging in the web UI's lists, also with older managers."""
-
-import re
-
-import pytest
+"""Tests searching, sorting and paging in the web UI's lists."""
 
 from strongroom.cluster.features.ui import listing
-from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
+from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
 from tests.unit.features.ui.canned import SECRET, format_hour
 
 
 def build_secret(name: str, hour: int = 1, **more: object) -> dict[str, object]:
     return {**SECRET, "name": name, "updated_at": format_hour(hour), **more}
-
-
-def list_names(page: Browser, path: str) -> list[str]:
-    return re.findall(r'<th scope="row"><a href="/\w+/(.*?)"', page.get(path).text)
 
 
 def test_search_is_sent_to_manager_and_preserved_in_sort_and_page_links(
@@ -38,24 +30,20 @@ def test_search_is_sent_to_manager_and_preserved_in_sort_and_page_links(
     assert page.get("/secrets?sort=size").status == 400
 
 
-def test_ui_searches_all_list_pages_itself_if_the_manager_is_too_old_to_search(
-    page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def serve_pages(request: ReceivedRequest) -> Reply:
-        if "after=" not in request.path:
-            return 200, {
-                "secrets": [build_secret("a-Stripe", 2), build_secret("b", 3)],
-                "next": "b",
-            }
-        stolen = build_secret("c-stripe", labels={"team": "blue"}, must_rotate="must be rotated")
-        return 200, {"secrets": [stolen], "next": None}
+def test_short_list_is_filtered_and_sorted_by_the_page_itself() -> None:
+    rows = [
+        {"name": "a-Stripe", "hour": "2"},
+        {"name": "b", "hour": "3"},
+        {"name": "c-stripe", "hour": "1", "labels": {"team": "blue"}},
+    ]
+    searchable = listing.Searchable(
+        "state", {"changed": lambda row: row["hour"]}, lambda row: "labels" in row
+    )
 
-    manager.on("GET /v1/secrets", serve_pages)
-    assert list_names(page, "/secrets") == ["c-stripe", "a-Stripe", "b"]
-    assert list_names(page, "/secrets?name=stripe&sort=name") == ["a-Stripe", "c-stripe"]
-    assert list_names(page, "/secrets?label=team=blue") == list_names(page, "/secrets?attention=1")
-    assert list_names(page, "/secrets?label=team=blue") == ["c-stripe"]
-    assert list_names(page, "/secrets?sort=-changed") == ["b", "a-Stripe", "c-stripe"]
-    assert "were searched" not in page.get("/secrets").text
-    monkeypatch.setattr(listing, "OLD_PAGES", 1)
-    assert "Only the first 2 secrets by name were searched" in page.get("/secrets?name=c").text
+    def list_names(**query: str) -> list[str]:
+        return [row["name"] for row in searchable.select(rows, query).rows]
+
+    assert list_names() == ["c-stripe", "a-Stripe", "b"]
+    assert list_names(name="stripe", sort="name") == ["a-Stripe", "c-stripe"]
+    assert list_names(label="team=blue") == list_names(attention="1") == ["c-stripe"]
+    assert list_names(sort="-changed") == ["b", "a-Stripe", "c-stripe"]

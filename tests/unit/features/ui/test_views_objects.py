@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
-from strongroom.cluster.client.task_report import describe_state
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import enter_dev
 from tests.unit.features.ui.browser import Browser
@@ -16,7 +15,7 @@ from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, format_hour
 FILE = {"source": "db", "target": "db", "version_desired": 2, "version_mounted": 2}
 TASK: dict[str, Any] = {
     "node": "n1", "node_state": "ready", "desired_state": "running", "spec_number": 1,
-    "error": "", "health": "", "references": [FILE],
+    "error": "", "health": "", "references": [FILE], "state": "files_in_place",
 }  # fmt: skip
 SCHEDULE = {"every_s": 60, "next_at": format_hour(9), "generator": "hex", "length": 1, "hook": ""}
 
@@ -89,21 +88,6 @@ def test_page_does_not_request_data_again_after_permission_was_denied(
 
 
 @pytest.mark.parametrize(
-    ("reported", "expected"),
-    [
-        ({}, ("files in place", "good")),
-        ({"node_state": "down"}, ("node down", "bad")),
-        ({"error": "no room"}, ("failing", "bad")),
-        ({"health": "unhealthy"}, ("unhealthy", "bad")),
-        ({"spec_number": None, "references": []}, ("waits for files", "warn")),
-        ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
-    ],
-)
-def test_ui_computes_the_task_state_if_the_manager_is_too_old_to_report_it(reported, expected):
-    assert describe_state({**TASK, **reported}) == expected
-
-
-@pytest.mark.parametrize(
     ("role", "missing"),
     [
         ("auditor", set()),
@@ -140,7 +124,7 @@ def test_hostile_text_is_escaped_on_list_and_detail_pages(page: Browser, manager
         "references": [build_hostile("source", "target", "version", "mode")],
     }  # fmt: skip
     service = common | {"spec": spec, "tasks_running": 1, "tasks_desired": 1}
-    task = TASK | build_hostile("node", "node_state", "error", "reason")
+    task = TASK | build_hostile("node", "node_state", "state", "error", "reason")
     tasks = {"tasks": [task], "ended": [task], "waiting": HOSTILE.replace("`", "")}
     team = common | dict.fromkeys(("members", "groups", "grants"), pairs) | {"people": [HOSTILE]}
     operator = common | build_hostile("role", "provider", "created_by") | {"name": "x"}

@@ -119,9 +119,8 @@ def test_rollouts_page_distinguishes_a_rollback_from_a_new_version(page: Browser
         ((200, {"recovery_keys": []}), "Only the unlock key decrypts backups"),
         ((200, {"recovery_keys": [{"id": "k" * 26, "created_at": TIME}]}), "k" * 26),
         ((403, {"code": "permission_denied", "message": "no"}), "may not see it: recovery keys"),
-        ((404, {"code": "not_found", "message": "no"}), "strongroom backup create DIRECTORY"),
     ],
-    ids=["none", "one", "hidden", "0.1.0"],
+    ids=["none", "one", "hidden"],
 )
 def test_cluster_page_shows_managers_and_recovery_keys(
     page: Browser, manager: Canned, keys: Any, shown: str
@@ -139,6 +138,7 @@ def test_cluster_page_shows_the_result_of_the_last_scheduled_backup(page: Browse
     backups = [{"good_at": TIME, "error": ""}, {"good_at": None, "error": "disk full"}, None]
     managers = [{**MANAGER, "name": f"m{n}", "backup": backup} for n, backup in enumerate(backups)]
     manager.on("GET /v1/status", (200, {**STATUS, "managers": managers}))
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": []}))
     text = page.get("/cluster").text
     assert "m0 creates scheduled backups. The last successful backup is from <time" in text
     assert "m1 creates scheduled backups. None has succeeded yet." in text

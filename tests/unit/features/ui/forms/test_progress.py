@@ -6,6 +6,7 @@ from strongroom.cluster.features.ui.forms.progress import describe_rollout, desc
 
 ROLLOUT = {"id": "r1", "state": "finished", "done": True, "reached": 2, "total": 2, "reason": ""}
 STARTED = {"name": "db", "operation": "o1", "queued": False, "step": "prepare"}
+STATUS = {"revocations": [], "revoked": [], "other_passwords": []}
 OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
 
 
@@ -32,7 +33,9 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
 def test_progress_message_and_severity_reflect_the_state_of_the_rollout(
     changes: dict[str, object], tone: str, text: str
 ) -> None:
-    line = describe_rollout(ROLLOUT | changes)
+    rollout = ROLLOUT | changes
+    one_task_per_node = {"nodes": rollout["total"], "nodes_reached": rollout["reached"]}
+    line = describe_rollout(one_task_per_node | rollout)
     assert line.tone == tone
     assert text in line.text
 
@@ -50,12 +53,12 @@ def test_progress_message_and_severity_reflect_the_state_of_the_rollout(
 def test_progress_message_and_severity_reflect_the_state_of_the_secret_rotation(
     started: dict[str, object], rotation: dict[str, object], tone: str, text: str
 ) -> None:
-    (line,) = describe_rotation(STARTED | started, {"rotation": OWN | rotation})
+    (line,) = describe_rotation(STARTED | started, STATUS | {"rotation": OWN | rotation})
     assert line.tone == tone
     assert text in line.text
 
 
 def test_rotation_progress_warns_if_revoking_the_previous_secret_version_fails() -> None:
     owed = {"version": 1, "state": "failing", "reason": "no connection"}
-    last = describe_rotation(STARTED, {"rotation": OWN, "revocations": [owed]})[-1]
+    last = describe_rotation(STARTED, STATUS | {"rotation": OWN, "revocations": [owed]})[-1]
     assert last == ("warn", "version 1 must still be revoked: no connection")

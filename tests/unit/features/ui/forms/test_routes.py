@@ -32,6 +32,7 @@ from tests.unit.features.ui.browser import Browser, PageResponse
 
 HOST = "abc.localhost:4000"
 VALUE = "c4n4ry77"
+HOLDER = {"node": "n1", "services": ["web"]}
 AT = "2026-01-01T00:00:00Z"
 Fields = Mapping[str, str | bytes]
 
@@ -61,6 +62,7 @@ def objects(manager: Canned) -> None:
     manager.follows_declarations = False
     node = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
     reads = {
+        "search": {"secrets": [], "found": 0, "attention": {}},
         "secrets": {"secrets": [], "next": None},
         "secrets/db": build_secret(2),
         "secrets/db/versions": build_secret(2) | {"rollback_version": 1},
@@ -367,7 +369,7 @@ def test_ui_serves_no_forms_without_the_edit_flag(context: Context) -> None:
 
 @pytest.mark.parametrize(
     ("secret_id", "held", "warns"),
-    [("s1", [{"node": "n1"}], True), ("s1", [], False), ("other", [{"node": "n1"}], False)],
+    [("s1", [HOLDER], True), ("s1", [], False), ("other", [HOLDER], False)],
 )
 def test_rotate_form_warns_if_nodes_have_a_secret_version_missing_from_the_restored_backup(
     page, manager, secret_id, held, warns
@@ -427,7 +429,7 @@ def test_ui_does_not_report_a_secret_file_as_removed_while_a_node_keeps_the_file
     page, manager, files, context
 ):
     rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
-    manager.on("GET /v1/rollouts/r1", (200, rollout))
+    manager.on("GET /v1/rollouts/r1", (200, rollout | {"nodes": 1, "nodes_reached": 1}))
     form = "detach?service=web"
     outcome = post_form(page, form, {**open_form(page, form), "target": "pw"}).headers["location"]
     assert "the file is removed from 1 of 1" in page.get(outcome).text
@@ -442,7 +444,8 @@ def test_delivery_time_is_shown_as_unknown_if_the_restored_backup_lacks_the_deli
     receipt = {"secret": "db", "secret_id": "s1", "version": 2, "node": "n1", "node_id": "i1"}
     receipt |= {"service": "(reported after a restore)", "service_gone": True, "held": True}
     receipt |= {"node_state": "ready", "since": AT, "acked_at": AT, "dropped_at": None}
-    manager.on("GET /v1/nodes/n1/exposure", (200, {"name": "n1", "receipts": [receipt]}))
+    exposure = {"name": "n1", "receipts": [receipt], "eviction": []}
+    manager.on("GET /v1/nodes/n1/exposure", (200, exposure))
     (row,) = re.findall(
         r"\(reported after a restore\)(.*?)</tr>", page.get("/nodes/n1").text, re.DOTALL
     )
@@ -488,7 +491,7 @@ def test_service_page_shows_which_nodes_keep_a_secret_missing_from_the_restored_
 ) -> None:
     file = {"source": "db", "target": "pw", "version_desired": 1, "version_mounted": None}
     task = {"node_state": "ready", "desired_state": "running", "references": [file]}
-    tasks = [{**task, "node": node} for node in ("n1", "n2")]
+    tasks = [{**task, "node": node, "state": "waits_for_files"} for node in ("n1", "n2")]
     counts = {"tasks_desired": 2, "tasks_running": 2}
     lost = {"secret": "db", "held": [{"node": "n1", "services": ["web"]}]}
     manager.on("GET /v1/services/web", (200, build_service() | counts))
