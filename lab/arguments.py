@@ -82,13 +82,6 @@ def add_arguments(parser: Parser) -> None:
         metavar="FILE",
         help="the archive to write (default: a file in build/)",
     )
-    _accept_abbreviations(parser, task, bundle)
-
-
-def _accept_abbreviations(*parsers: Parser) -> None:
-    """Allow abbreviated flags, such as `--scen` for `--scenario`, as earlier releases did."""
-    for parser in parsers:
-        parser.allow_abbrev = True
 
 
 # The default SUPPRESS keeps a value that stands before the verb.
@@ -213,4 +206,3 @@ def _add_class_verbs(parser: Parser) -> None:
     )
     for verb in (add, board, page, ctfd):
         verb.add_argument("--file", type=Path, default=SUPPRESS, metavar="FILE", help=file_help)
-    _accept_abbreviations(parser, page)

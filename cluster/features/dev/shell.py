@@ -111,8 +111,8 @@ def build_environment(directory: Path) -> dict[str, str]:
 
 
 def _get_variables(directory: Path) -> dict[str, str]:
-    # An older release ignores the first. With the second it fails instead of using a real context.
-    return {dev_paths.VARIABLE: str(directory), "STRONGROOM_CONTEXT": dev_paths.CONTEXT}
+    # The user's choice of a context names a real cluster.
+    return {dev_paths.VARIABLE: str(directory), "STRONGROOM_CONTEXT": ""}
 
 
 def prepare_shell(

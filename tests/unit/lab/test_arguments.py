@@ -1,4 +1,4 @@
-"""Tests the lab's command line: abbreviated flags, and how it finds the running exercise."""
+"""Tests how the lab's command line finds the running exercise."""
 
 import re
 import subprocess
@@ -10,14 +10,6 @@ from strongroom.lab.machine.layout import Layout
 from strongroom.lab.runtime import cleanup, stage
 from strongroom.lab.tasks import verdict
 from strongroom.lab.tasks.memory import Memory
-
-
-@pytest.mark.parametrize(
-    ("words", "shown"), [(["--li"], "stolen-worker"), (["task", "--li"], "too-much")]
-)
-def test_flags_may_be_abbreviated(words, shown, capsys):
-    assert main(["lab", *words]) == 0
-    assert shown in capsys.readouterr().out
 
 
 @pytest.fixture

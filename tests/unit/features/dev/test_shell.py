@@ -8,6 +8,7 @@ from argparse import Namespace
 
 import pytest
 
+from strongroom import __version__
 from strongroom.cluster.cli.main import _reordered, main
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client import context_files
@@ -24,6 +25,7 @@ from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.errors import NotFound
 from tests.harness.clusters.dev import Terminal, new_user
 
+VERSION = f"strongroom {__version__}"
 POSIX = """
 export STRONGROOM_CONTEXT=production PATH=/usr/bin:/bin OWN=read
 alias strongroom='echo wrong'
@@ -59,12 +61,12 @@ def test_dev_shell_reads_the_users_rc_files_and_still_uses_the_dev_cluster(shell
         command, environment = prepare_shell(directory, user.environment | own)
         terminal = Terminal(user, *command, env=environment)
         terminal.read_until(f"{PROMPT}own>")
-        terminal.type('strongroom --version; echo "$OWN $STRONGROOM_CONTEXT $STRONGROOM_DEV."\n')
-        assert "strongroom 0." in terminal.read_until(f"read strongroom-dev {directory}.")
+        terminal.type('strongroom --version; echo "$OWN <$STRONGROOM_CONTEXT> $STRONGROOM_DEV."\n')
+        assert VERSION in terminal.read_until(f"read <> {directory}.")
         assert PROMPT not in terminal.read_until(f"{PROMPT}own>")
         if shell != "sh":
             terminal.type("strongroom --vers\t\n")
-            terminal.read_until("strongroom 0.")
+            terminal.read_until(VERSION)
         terminal.close()
 
 
@@ -76,7 +78,7 @@ def test_dev_shell_ignores_the_users_saved_cluster_contexts(tmp_path, monkeypatc
         read_settings(inside)
     (tmp_path / "dev" / dev_paths.CONTEXTS).mkdir(parents=True)
     assert read_settings(inside).directory.is_relative_to(tmp_path / "dev")
-    assert read_settings(inside | {"STRONGROOM_CONTEXT": dev_paths.CONTEXT}).context is None
+    assert read_settings(inside | {"STRONGROOM_CONTEXT": ""}).context is None
     monkeypatch.setattr(context_files, "_read_dev_settings", lambda _: read_settings(own))
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
 
