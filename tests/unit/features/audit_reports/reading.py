@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import msgspec
+import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.control.duties.audit_expiry import AuditExpiry
@@ -23,6 +24,7 @@ from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store import batch
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import AuthorityRecord
@@ -68,6 +70,16 @@ def _build_entry(detail: str) -> AuditEntry:
     return AuditEntry(
         at=0.0, caller="m1", action="audit.trim", resource="audit", allowed=True, detail=detail
     )
+
+
+def write_entries_without(monkeypatch: pytest.MonkeyPatch, **empty: object) -> None:
+    """Make stores leave the fields in `empty` out of audit entries, as older formats did."""
+    redact = batch.redact_entries
+
+    def strip(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
+        return tuple(msgspec.structs.replace(entry, **empty) for entry in redact(entries))
+
+    monkeypatch.setattr(batch, "redact_entries", strip)
 
 
 async def read_audit_entries(

@@ -182,7 +182,7 @@ def test_audit_verify_sends_a_saved_checkpoint_and_reports_whether_the_log_match
     whole = run(*words)
     assert whole.code == 0
     assert whole.err == ""
-    assert "with 1 chains, signed by manager m1 at" in whole.out
+    assert "with 1 chain, signed by manager m1 at" in whole.out
     assert "1 of them ended and were deleted since" in whole.out
     request = manager.requests[-1]
     assert request.body == target.read_bytes()

@@ -9,21 +9,26 @@ from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
 from strongroom.cluster.store.audit_index import AuditIndex
 from strongroom.cluster.store.steps import Remove, Write
 from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import AUDITOR
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.audit_reports.reading import read_audit_entries
+from tests.unit.features.audit_reports.reading import read_audit_entries, write_entries_without
 
 
-@pytest.fixture(params=[FIRST_FORMAT, FORMAT_2, FORMAT_3], ids="format {}".format)
-async def stores(
-    request: pytest.FixtureRequest, tmp_path: Path, seed: int
-) -> AsyncIterator[StoreFixture]:
-    async with open_sqlite_store(tmp_path, seed, request.param) as lab:
+@pytest.fixture(params=[True, False], ids=["with names", "before format 3"])
+def has_names(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    """Whether the stored audit entries have the names, or only the ids."""
+    if not request.param:
+        write_entries_without(monkeypatch, node="", delivered=())
+    return request.param
+
+
+@pytest.fixture
+async def stores(has_names: bool, tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
@@ -81,10 +86,9 @@ async def test_deliveries_can_be_filtered_by_secret_config_service_or_node(
         assert await find_deliveries(lab, **filters) == expected, filters
 
 
-async def test_audit_entry_of_a_delivery_stays_compatible_with_earlier_releases(lab: DispatchLab):
-    """Earlier releases would compute a different hash for an audit entry with fields that they do
-    not know. So a delivery's entry includes node and secret names only in store format 3 or later.
-    """
+async def test_audit_entry_of_a_delivery_is_shown_with_its_ids_and_names(
+    lab: DispatchLab, has_names: bool
+):
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
     _, entry = await read_audit_entries(query, action="secret.issue")
@@ -96,14 +100,13 @@ async def test_audit_entry_of_a_delivery_stays_compatible_with_earlier_releases(
     index = AuditIndex(lab.store)
     await index.refresh()
     links = await index.read(index.oldest_first(0, 100))
-    has_names = any(
+    assert has_names == any(
         logged.node or logged.delivered for placed in links for logged in placed.record.entries
     )
-    assert has_names == (lab.view.format >= FORMAT_3)
 
 
 async def test_audit_log_still_lists_the_deliveries_of_a_removed_secret(
-    lab: DispatchLab,
+    lab: DispatchLab, has_names: bool
 ) -> None:
     await lab.services.remove(lab.context(), "web")
     await lab.nodes.remove(lab.context(), "n1")
@@ -113,7 +116,7 @@ async def test_audit_log_still_lists_the_deliveries_of_a_removed_secret(
     assert await find_deliveries(lab, resource="secret/db") == [FIRST, SECOND]
     receipts = (*lab.view.receipt_records.values(), *lab.view.deliveries.values())
     await lab.store.commit(Write(tuple(map(Remove, receipts))))
-    named = [FIRST, SECOND] if lab.view.format >= FORMAT_3 else []
+    named = [FIRST, SECOND] if has_names else []
     assert await find_deliveries(lab, resource="secret/db") == named
     assert len(await find_deliveries(lab, resource="service/web")) == 2
 

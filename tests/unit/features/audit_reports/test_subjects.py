@@ -12,17 +12,16 @@ from strongroom.cluster.features.audit_reports.deliveries import Delivery
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.pki import csr
 from strongroom.cluster.protocol.api.exposure import Eviction
-from strongroom.cluster.seal.keyring import FORMAT_7, FORMAT_8
 from strongroom.cluster.store.records.audit import AuditChange, AuditEntry
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.features.audit_reports.reading import read_audit_entries
+from tests.unit.features.audit_reports.reading import read_audit_entries, write_entries_without
 
 
 @pytest.fixture
-async def stores(request, tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
-    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_8)) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
@@ -57,7 +56,7 @@ def test_old_entry_is_found_by_the_name_of_its_object(name: str, entry: AuditEnt
     assert not AuditFilter(resource=name[:-1]).matches(entry)
 
 
-def test_exact_action_and_prefix_without_an_object_match_as_released() -> None:
+def test_exact_action_and_prefix_without_an_object_match_only_that_action() -> None:
     hook = build_entry("hook.use", "secret/db")
     assert AuditFilter(action="hook.use", resource="secret/db").matches(hook)
     assert not AuditFilter(action="secret.update", resource="secret/db").matches(hook)
@@ -82,8 +81,12 @@ def test_query_for_a_hook_finds_where_it_was_set_and_replaced() -> None:
     assert [AuditFilter(resource=f"hook/{n}").matches(entry) for n in "abc"] == [True, True, False]
 
 
-@pytest.mark.parametrize("stores", [FORMAT_7, FORMAT_8], indirect=True)
-async def test_query_for_a_node_finds_the_entries_that_have_only_its_id(lab: ControlLab) -> None:
+@pytest.mark.parametrize("is_before_format_8", [True, False])
+async def test_query_for_a_node_finds_the_entries_that_have_only_its_id(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch, is_before_format_8: bool
+) -> None:
+    if is_before_format_8:
+        write_entries_without(monkeypatch, address="", changes=(), reason="")
     for name in ("n1", "n2"):
         node_id = await lab.join(name)
         await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))

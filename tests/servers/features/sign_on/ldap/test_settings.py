@@ -1,11 +1,8 @@
 """The LDAP options of `sign-on set` and their warnings, against OpenLDAP."""
 
-from functools import partial
-
 import pytest
 
 from strongroom.cluster.features.sign_on.ldap import connection, memberships, samples, subjects
-from strongroom.cluster.manager.storage import new_cluster
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -13,9 +10,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.seal.keyring import FORMAT_3, new_keyring
 from tests.harness.servers.directory import GROUPS, PEOPLE, make_password
-from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 
 
 def add_account(server, name, number=1000, gid=100, unit=PEOPLE):
@@ -68,19 +63,6 @@ async def test_posix_users_and_groups_are_recognised_only_with_full_schema_flag(
     await cluster.run_check()
     assert cluster.get_access(bob) == set()
     assert cluster.get_access(pat) is None
-
-
-async def test_full_schema_flag_is_refused_until_a_cluster_upgrade_is_finished(
-    slapd, tmp_path, seed, monkeypatch
-):
-    monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_3))
-    slapd.add_person("bob")
-    async with start_cluster(slapd, tmp_path, seed) as cluster:
-        await cluster.add_team("ops", add_posix_group(slapd, "ops", "bob"))
-        await cluster.connect()
-        assert "--full-schema" in (await cluster.run_check())[0]
-        with pytest.raises(Conflict, match="upgrade finish"):
-            await cluster.connect(full_schema=True)
 
 
 async def test_posix_group_membership_is_matched_by_unique_uid_attribute_not_by_login_name(cluster):
