@@ -38,6 +38,7 @@ from strongroom.cluster.host import durable
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
+from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal import aead, offline_key
@@ -180,6 +181,11 @@ class SealFileContents:
 
     Every manager saves the new key here before the cluster starts to use it.
     """
+
+    @property
+    def identity(self) -> SpiffeId:
+        """The manager's identity."""
+        return SpiffeId(self.trust_domain, Kind.MANAGER, self.manager_id)
 
     def with_root_key(self, root_key: SecretBytes) -> "SealFileContents":
         """Return these seal file contents with `root_key` as the current root key.

@@ -92,9 +92,9 @@ class UpgradeWait:
     async def _try_upgrade(self) -> Progress | None:
         """Upgrade the store if that is allowed now. Otherwise, return why it is not upgraded."""
         try:
-            if self.store.keyring.format < NEWEST_FORMAT and (why := await self._look_at_peers()):
+            if self.store.view.format < NEWEST_FORMAT and (why := await self._look_at_peers()):
                 return why
-            await upgrade_store(self.store, self.contents, self.clock.now_s())
+            await upgrade_store(self.store, str(self.contents.identity), self.clock.now_s())
         except StorageFull as full:
             obstacle = StorageFull(f"the store cannot be upgraded, because {full.message}")
             return Progress(State.STARTING, obstacle.message, obstacle)

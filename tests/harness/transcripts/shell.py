@@ -21,7 +21,6 @@ from unittest import mock
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.storage import engine_start
-from strongroom.cluster.seal.keyring import new_keyring
 from tests.harness.clusters.command_line import CommandResult
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import (
@@ -152,10 +151,6 @@ class Shell:
         # A restore starts its engine directly, and would look for a real etcd.
         simulated_engine = mock.patch.object(engine_start, "start_engine", members._start_engine)
         self._cleanup.enter_context(simulated_engine)
-
-    def do_store_format(self, number: str) -> None:
-        """`store_format NUMBER`, before `cluster`, gives the store an earlier release's format."""
-        self._cleanup.enter_context(mock.patch.object(new_keyring, "__defaults__", (int(number),)))
 
     def do_join(self, name: str, token: str) -> None:
         """`join NODE TOKEN` joins a new node, and starts its agent."""

@@ -44,6 +44,7 @@ from strongroom.cluster.store.records import codec
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord
+from tests.harness.components.old_records import encode_parked
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.fuzz.messages import build_example, encode_example
 from tests.search.fuzz.networked import AUTHORITY, KEY, NODE
@@ -297,7 +298,7 @@ TARGETS: Final = (
     ),
     Target(
         "parked-keys", _fuzz_parked_keys,
-        (codec.encode_nested(build_example(ParkedKeys)).encode(),),
+        (encode_parked(build_example(ParkedKeys)).encode(),),
     ),
     Target("audit-export", feed_file(_fuzz_audit_export), (bytes.fromhex(EXPORT["file"]),)),
     Target("manifest", _fuzz_manifest, (encode_example(wire.ServiceAssignment),)),

@@ -28,6 +28,7 @@ class Conversion(NamedTuple):
 
 
 CONVERSIONS: Final = (
-    Conversion("rights that wait since a restore are converted", parked_rights.find_changes),
+    Conversion("memberships that await admission are converted", parked_rights.find_teams),
+    Conversion("keys that await admission are converted", parked_rights.find_keys),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
 )

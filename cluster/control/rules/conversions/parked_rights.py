@@ -50,8 +50,8 @@ class _ParkedTeam(msgspec.Struct, frozen=True):
 _Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
-def find_changes(view: View) -> Iterator[tuple[Step, ...]]:
-    """Yield one change for each record with parked rights."""
+def find_teams(view: View) -> Iterator[tuple[Step, ...]]:
+    """Yield one change for each team with parked members or groups."""
     for stored in view.teams.intact():
         if (name := view.names.get_intact(_team_id(team := stored.record))) is not None:
             parked = _get_parked_team(view, team)
@@ -59,6 +59,10 @@ def find_changes(view: View) -> Iterator[tuple[Step, ...]]:
             groups = parked.groups | team.waiting_groups
             after = replace(team, waiting_members=members, waiting_groups=groups)
             yield Replace(stored, after), Remove(name)
+
+
+def find_keys(view: View) -> Iterator[tuple[Step, ...]]:
+    """Yield the change for the parked unlock keys and recovery keys, if there are any."""
     if (name := view.names.get_intact(PARKED_KEYS_ID)) is not None:
         keys, cluster = _get_parked_keys(view), view.cluster[CLUSTER_ID]
         waiting = (*keys.unlock_keys, *cluster.record.waiting_unlock_keys)

@@ -10,15 +10,16 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.rights.waiting_rights_format2 import PARKED_KEYS_ID
+from strongroom.cluster.control.rules.conversions.parked_rights import PARKED_KEYS_ID
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.recovery import suspending
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
+from tests.harness.components.old_records import lower_format, park_rights
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     KNOWN,
@@ -65,7 +66,7 @@ async def test_old_recovery_key_does_not_open_backup_made_after_restore(
     async with run_manager(config) as manager:
         await upload_backup(manager)
         rights = (await restore(manager, build_request()))["rights"]
-        assert manager.serving().store.view.format == 2
+        assert manager.serving().store.view.format == NEWEST_FORMAT
         assert [right["command"][:3] for right in rights] == [
             ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "rights", "admit"],
         ]  # fmt: skip
@@ -90,12 +91,13 @@ async def test_restoring_a_backup_in_the_oldest_store_format_replaces_the_root_k
     unpack_data_dir("data_dir_v0_1_0", tmp_path / "old")
     async with run_manager(replace(config, data_dir=tmp_path / "old")) as manager:
         assert [step async for step in manager.unlock(UnlockRequest(unlock_key=text))]
+        await lower_format(manager.serving().store, 1)
         backup = await create_backup(manager, tmp_path / "backup")
     async with run_manager(config) as manager:
         await upload_backup(manager, backup.read_bytes())
         await restore(manager, build_request(unlock_key=text))
         store = manager.serving().store
-        assert store.view.format == 1
+        assert store.view.format == NEWEST_FORMAT
         with pytest.raises(OpenFailed):
             Keyring.unwrap(
                 OpenBackup.open(backup, key).root_key, await load_wrapped_keyring(store.engine)
@@ -121,6 +123,7 @@ async def test_restore_with_new_cas_discards_unlock_keys_that_were_disabled_in_t
         await UnlockKeys(manager.serving().cases.requests).add(context, "bob", key.for_cluster())
         store = manager.serving().store
         await suspending.suspend_and_list_rights(store, 1.0, store.cluster.unlock_keys[0])
+        await park_rights(store)
         backup = await create_backup(manager, tmp_path / "backup")
     (tmp_path / "other").mkdir(mode=0o700)
     async with run_manager(replace(config, data_dir=tmp_path / "other")) as manager:

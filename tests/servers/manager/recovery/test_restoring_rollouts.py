@@ -5,7 +5,6 @@ import dataclasses
 from msgspec.structs import replace
 
 from strongroom.cluster.control.rules.rollouts.target_states import released
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutTarget
 from strongroom.cluster.store.records.services import UpdatePolicy
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS
@@ -38,7 +37,6 @@ async def test_restore_preserves_progress_of_large_rollout(config, tmp_path, mon
         await upload_backup(manager)
         await restore(manager, build_request())
         store = manager.serving().store
-        await store.replace_keyring(dataclasses.replace(store.keyring, format=FORMAT_3))
         await store.commit(Write((Create(rollout),)))
         for place in range(3):
             stored = store.view.rollouts["r"]

@@ -1,0 +1,187 @@
+"""An upgraded manager raises the store's format only when that stops no older manager.
+
+An older manager is played by an etcd member that announces the previous format.
+`tests/processes/release` has the real one.
+"""
+
+import asyncio
+
+from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
+from strongroom.cluster.manager.duties import DUTY_TTL_S
+from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api import secrets
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.store.key_epochs import KEYRING_KEY
+from strongroom.cluster.store.records.members import NodeState
+from tests.harness.components.old_records import lower_format
+from tests.harness.simulation.cluster import MANAGERS, NODES, Cluster, simulate
+from tests.harness.simulation.deliveries import deliver_everywhere, read_delivered_files
+
+PREVIOUS = NEWEST_FORMAT - 1
+
+
+class OlderCluster:
+    """A simulated cluster whose store has the previous format, and whose managers are stopped."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.ids = {
+            name: life.serving().contents.manager_id for name, life in cluster.managers.items()
+        }
+        self.records = {}
+
+    @classmethod
+    async def create(cls, cluster: Cluster, *running: str) -> "OlderCluster":
+        older = cls(cluster)
+        await lower_format(cluster.managers["m1"].serving().store, PREVIOUS)
+        for name in cluster.managers:
+            await cluster.stop_manager(name)
+        await asyncio.sleep(2 * DUTY_TTL_S)
+        for name in running:
+            older.start_member(name)
+        for name in running if len(running) > 1 else ():
+            await older.announce(name)
+        return older
+
+    @property
+    def stored_format(self) -> int:
+        return self.cluster.store.entries[KEYRING_KEY].value[0]
+
+    def start_member(self, name: str) -> None:
+        self.cluster.store.start(name, self.cluster.managers[name].config.peer_address)
+
+    async def announce(self, name: str) -> None:
+        self.records[name] = await self.cluster.engine(name).campaign(
+            ALIVE_PREFIX + self.ids[name], f"{self.ids[name]} {PREVIOUS}", DUTY_TTL_S
+        )
+
+    async def stop_older(self, name: str) -> None:
+        await self.cluster.engine(name).close()
+
+    async def start_upgraded(self, name: str) -> None:
+        self.cluster.start_manager(name)
+        await self.cluster.unlock(name)
+
+    async def upgrade(self, name: str) -> None:
+        await self.stop_older(name)
+        await self.start_upgraded(name)
+
+    async def read_status(self, name: str) -> tuple[str, str]:
+        status = await self.cluster.managers[name].status()
+        return status["state"], status["step"]
+
+
+def test_format_is_raised_only_after_the_last_older_manager_has_stopped(seed: int) -> None:
+    async def story(cluster: Cluster) -> None:
+        await deliver_everywhere(cluster)
+        older = await OlderCluster.create(cluster, *MANAGERS)
+        for name, left in (("m1", "m2, m3"), ("m2", "m3")):
+            await older.upgrade(name)
+            assert await older.read_status(name) == (
+                State.WAITING,
+                f"waiting for the upgrade of {left}; the next manager may be upgraded",
+            )
+            await cluster.unlock(name)  # a second time
+            await asyncio.sleep(60)
+            assert older.stored_format == PREVIOUS
+        await older.stop_older("m3")
+        await asyncio.sleep(10)
+        assert older.stored_format == NEWEST_FORMAT
+        for name in ("m1", "m2"):
+            await cluster.send(secrets.rotate_secret("card", body=SecretBytes(name.encode())), name)
+        await asyncio.sleep(60)
+        assert read_delivered_files(cluster) == [b"m2"] * len(NODES)
+
+    simulate(story, seed)
+
+
+def test_one_upgraded_manager_does_not_raise_the_format_while_the_older_ones_start(
+    seed: int,
+) -> None:
+    """After a power cut, their etcd members vote before they have announced anything."""
+
+    async def story(cluster: Cluster) -> None:
+        older = await OlderCluster.create(cluster, "m2")
+        unlocking = asyncio.create_task(older.start_upgraded("m1"))
+        await asyncio.sleep(60)
+        assert older.stored_format == PREVIOUS
+        assert not unlocking.done()
+        await older.announce("m2")
+        await unlocking
+        state, step = await older.read_status("m1")
+        assert state == State.WAITING
+        assert "only 2 of 3 managers run" in step
+        assert "may be upgraded" not in step
+
+    simulate(story, seed, agents=0)
+
+
+def test_older_manager_that_loses_its_liveness_record_for_a_moment_is_not_locked_out(
+    seed: int,
+) -> None:
+    async def story(cluster: Cluster) -> None:
+        older = await OlderCluster.create(cluster, *MANAGERS)
+        await older.upgrade("m1")
+        await older.upgrade("m2")
+        await older.records["m3"].resign()
+        await asyncio.sleep(1.2)
+        await older.announce("m3")
+        await asyncio.sleep(30)
+        assert older.stored_format == PREVIOUS
+
+    simulate(story, seed, agents=0)
+
+
+def test_unlock_waits_until_the_manager_serves_if_the_last_older_one_has_just_stopped(
+    seed: int,
+) -> None:
+    """Its liveness record outlasts it, but nobody serves, so nobody may be told to go on."""
+
+    async def story(cluster: Cluster) -> None:
+        older = await OlderCluster.create(cluster, *MANAGERS)
+        await older.upgrade("m1")
+        await older.stop_older("m3")
+        await older.upgrade("m2")
+        assert cluster.managers["m2"].state is State.SERVING
+
+    simulate(story, seed, agents=0)
+
+
+def test_waiting_manager_without_a_quorum_does_not_invite_the_next_upgrade(seed: int) -> None:
+    async def story(cluster: Cluster) -> None:
+        older = await OlderCluster.create(cluster, *MANAGERS)
+        await older.upgrade("m1")
+        with cluster.cut_off("m1"):
+            await asyncio.sleep(30)
+            assert (await older.read_status("m1"))[0] == State.STARTING
+            assert older.stored_format == PREVIOUS
+        await asyncio.sleep(30)
+        assert (await older.read_status("m1"))[0] == State.WAITING
+
+    simulate(story, seed, agents=0)
+
+
+def test_node_that_died_with_its_managers_restart_is_marked_down_while_that_one_waits(
+    seed: int,
+) -> None:
+    """The older managers leave that node to its manager, which they see running."""
+
+    async def story(cluster: Cluster) -> None:
+        own = await cluster.find_manager_of("n1")
+        other = next(name for name in MANAGERS if name != own)
+        watcher = cluster.managers[other].serving()
+        await lower_format(watcher.store, PREVIOUS)
+        for name in set(MANAGERS) - {own}:
+            manager_id = cluster.managers[name].serving().contents.manager_id
+            await cluster.engine(name).campaign(
+                ALIVE_PREFIX + manager_id, f"{manager_id} {PREVIOUS}", DUTY_TTL_S, take_over=True
+            )
+        with cluster.isolated("n1"):
+            await cluster.restart(own, after_s=0)
+            await asyncio.sleep(60)
+            assert cluster.managers[own].state is State.WAITING
+            (status,) = watcher.store.view.node_statuses.values()
+            assert status.record.state is NodeState.DOWN
+
+    simulate(story, seed, agents=1)
