@@ -1,197 +1,222 @@
-"""Upgrades an etcd cluster manager by manager, while the cluster keeps serving.
+"""Three machines of the previous release are upgraded one by one, while programs use their secrets.
 
-The tests are the steps of one upgrade, and must run in order.
+Each machine has a manager and an agent. The tests are the steps of one upgrade, and run in order.
 """
 
+import contextlib
+import itertools
+import subprocess
+import threading
+import time
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 
 import pytest
 
-from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.clusters.running import wait_until
+from strongroom.cluster.protocol.errors import ClusterError
+from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
 from tests.harness.release.comparison import find_regressions
 from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
 from tests.harness.release.releases import (
     NEW,
-    RELEASED,
-    V1,
+    PREVIOUS,
     Release,
     ReleaseCluster,
     ReleaseShell,
     switch_release,
 )
-from tests.harness.release.third_party import CredentialServer
 from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
+LONGEST_PAUSE_S = 15
+READER = """
+import pathlib, ssl, time
+files = pathlib.Path("/run/secrets")
+while True:
+    try:
+        assert (files / "pin").read_text().startswith("pin-")
+        assert (files / "till.conf").read_text().startswith("<pin-")
+        ssl.create_default_context().load_cert_chain(files / "tls.crt", files / "tls.key")
+        print("read", flush=True)
+    except Exception as error:
+        print(repr(error), flush=True)
+    time.sleep(0.25)
+"""
+UNCHANGED = ("secret inspect", "config", "team", "project", "operator", "image", "backup key")
+"""The queries whose results no step of these tests changes."""
 
-@pytest.fixture(scope="module", params=RELEASED, ids=str)
-def earlier(request: pytest.FixtureRequest) -> Release:
-    """The release from which the cluster is upgraded."""
-    return request.param
+
+@dataclass
+class Writer:
+    """Creates one secret after another, at whichever manager responds."""
+
+    cluster: RunningCluster
+    stored: dict[str, float] = field(default_factory=dict)
+    """When each secret was acknowledged."""
+    stopping: threading.Event = field(default_factory=threading.Event)
+
+    def run(self) -> None:
+        for name in (f"written-{number}" for number in itertools.count()):
+            if self.stopping.wait(0.5):
+                return
+            with contextlib.suppress(ClusterError):
+                if self.cluster.call("POST", f"/v1/secrets?name={name}", b"x").status == 201:
+                    self.stored[name] = time.monotonic()
+
+
+@dataclass
+class Upgrade:
+    """The cluster, with the program on each node and the writer."""
+
+    site: ReleaseCluster
+    writer: Writer
+    programs: list[subprocess.Popen[bytes]]
+    before: dict[str, object]
+
+    def switch_manager(self, number: int, release: Release) -> None:
+        manager = self.site.cluster.managers[number - 1]
+        manager.stop()
+        self.site.start(manager, release)
+
+    def switch_agent(self, number: int, release: Release) -> None:
+        agent = self.site.cluster.agents[number - 1]
+        agent.stop()
+        switch_release(agent, release)
+        agent.start()
+
+    def read_local_status(self, number: int) -> str:
+        socket = self.site.cluster.managers[number - 1].admin_socket
+        return self.site.admin.ok("status", "--admin-socket", str(socket))
+
+    def assert_delivers(self, stage: str, store_format: int) -> None:
+        """Assert that a rotation reaches every node, and that `status` shows `store_format`."""
+        admin, value = self.site.admin, f"pin-{stage}".encode()
+        admin.ok("secret", "rotate", "pin", "-", "--timeout", "60s", stdin=value)
+        for agent in self.site.cluster.agents:
+            wait_until(lambda a=agent: a.read("till", "till.conf") == b"<%s>" % value, agent.name)
+            assert agent.read("till", "pin") == value
+        assert admin.json("status")["format"] == store_format
+
+
+def inspect_unchanged_objects(site: ReleaseCluster) -> dict[str, object]:
+    shown = inspect_all_objects(site)
+    return {query: shown[query] for query in shown if query.startswith(UNCHANGED)}
 
 
 @pytest.fixture(scope="module")
-def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[ReleaseCluster]:
-    """An etcd cluster with sample data, whose manager and agent run the release `earlier`."""
-    site, _ = filled_cluster(earlier, earlier, "etcd")
-    if earlier is not V1:  # The first story was not typed here.
-        site.cluster.create_secret("db-password", b"first")
-        site.admin.ok("service", "create", "web", "--secret", "db-password")
-    yield site
-    for process in (*site.cluster.agents, *site.cluster.managers):
-        process.kill()
-
-
-def test_etcd_store_keeps_all_data_through_upgrade_and_downgrade(
-    site: ReleaseCluster, earlier: Release
-) -> None:
-    (manager,) = site.cluster.managers
-    before = inspect_all_objects(site, earlier)
-    site.restart(manager, NEW)
-    assert list(find_regressions(before, inspect_all_objects(site, earlier), VOLATILE_FIELDS)) == []
-    assert site.admin.json("audit", "verify")["whole"]
-    site.cluster.create_secret("written-by-today", b"x")
-    site.restart(manager, earlier)
-    assert (
-        list(
-            find_regressions(
-                before, inspect_all_objects(site, earlier), VOLATILE_FIELDS | {"secrets"}
-            )
-        )
-        == []
-    )
-    assert site.admin.json("audit", "verify")["whole"]
-
-
-def test_old_and_new_managers_serve_the_same_cluster(
-    site: ReleaseCluster, earlier: Release
-) -> None:
-    first = site.cluster.managers[0]
-    site.join_manager(NEW)
-    site.join_manager(earlier)
-    _assert_managers_cooperate(site, "old-new-old")
-    first.stop()
-    site.start(first, NEW)
-    _assert_managers_cooperate(site, "new-new-old")
-    if earlier is not V1:
-        _use_format_2(site, earlier, "mixed")
-
-
-def test_upgrade_can_be_finalised_only_when_all_managers_are_upgraded(
-    site: ReleaseCluster, earlier: Release
-) -> None:
-    first, second, last = site.cluster.managers
-    site.admin.release = NEW
-
-    def list_outdated_managers() -> set[str]:
-        refusal = site.admin.refused(1, "upgrade", "finish")
-        return {manager.name for manager in (first, second, last) if f" {manager.name}" in refusal}
-
-    if earlier.store_format < NEW.store_format:
-        # The first manager's old release stays on record for a few seconds after its restart.
-        wait_until(lambda: list_outdated_managers() == {last.name}, "the last one alone is named")
-        last.stop()
-        assert last.name in site.admin.refused(1, "upgrade", "finish")
-    else:
-        last.stop()
-    site.start(last, NEW)
-    wait_until(lambda: site.admin.run("upgrade", "finish").code == 0, "the upgrade is finished")
-    assert site.admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
-    _assert_managers_cooperate(site, "finished")
-    if earlier is not V1:
-        _use_format_2(site, earlier, "finished")
-
-
-def test_downgraded_manager_refuses_store_with_newer_format(
-    site: ReleaseCluster, earlier: Release
-) -> None:
-    """An older manager would omit record fields that it does not know, so it must not serve.
-
-    The cluster must keep working without that manager.
-    """
-    last = site.cluster.managers[-1]
-    last.stop()
-    switch_release(last, earlier)
-    last.start()
-    if earlier.store_format < NEW.store_format:
-        assert site.unlock(last, earlier).code != 0
-        with pytest.raises(Unavailable):
-            site.cluster.call("GET", "/v1/secrets", managers=[last])
-        site.cluster.rotate("db-password", b"without it")
-    else:
-        assert site.unlock(last, earlier).code == 0
-        _assert_managers_cooperate(site, "downgraded")
-    last.kill()
-    site.start(last, NEW)
-    _assert_managers_cooperate(site, "returned")
-    assert site.admin.json("audit", "verify")["whole"]
-
-
-def _use_format_2(site: ReleaseCluster, earlier: Release, stage: str) -> None:
-    """Use the features that need version 2 of the store's data format, such as teams and templates.
-
-    All changes go through the first manager. Assert that every manager then returns the same team,
-    template and service.
-    """
+def upgrade(filled_cluster: ClusterFactory) -> Iterator[Upgrade]:
+    site, _ = filled_cluster(PREVIOUS, PREVIOUS, "etcd")
     admin, cluster = site.admin, site.cluster
-    first, (agent,) = cluster.managers[0], cluster.agents
-    admin.ok("context", "use", "default", "--manager", first.api)
-    label = f"team={stage}"
-    admin.ok("team", "create", stage, "--member", "alice", "--grant", f"{label}:control")
-    admin.ok("project", "create", stage, "--label", label, "--max-secrets", "5")
+    for name in ("n2", "n3"):
+        site.join_manager(PREVIOUS)
+        site.add_agent(PREVIOUS, name)
+    admin.ok("status")  # the context learns of the new managers
+    admin.ok("secret", "create", "pin", "-", stdin=b"pin-before")
+    admin.ok("config", "create", "till.conf", "-", "--template", stdin=b'<{{ secret "pin" }}>')
     admin.ok(
-        "secret", "create", stage, "-", "--label", label, "--generate", "password",
-        "--rotate-every", "30d", "--hook", "party", "--overlap", "1d", stdin=stage.encode(),
+        "service", "create", "till", "--global", "--certificate", "--config", "till.conf",
+        "--secret", "source=pin,on-lease-loss=wipe,lease=30s", "--detach",
     )  # fmt: skip
-    template = b'<{{ secret "%s" }}>' % stage.encode()
-    admin.ok(
-        "config", "create", f"{stage}.conf", "-", "--template", "--label", label, stdin=template
-    )
-    admin.ok(
-        "--context", "alice", "service", "create", stage, "--label", label,
-        "--secret", stage, "--config", f"{stage}.conf",
-    )  # fmt: skip
-    admin.ok("secret", "rotate", stage, "--generate")
-    value = agent.read(stage, stage)
-    assert agent.read(stage, f"{stage}.conf") == b"<%s>" % value
-    assert {value, b"initial"} <= CredentialServer(cluster.base).accepted()
-
-    admin.ok("key", "unlock", "add", stage, "--output", f"{stage}.key")
-    admin.ok("backup", "key", "create", "--output", f"{stage}-recovery.key")
-    admin.ok("key", "rotate", "--root")
-    admin.ok("backup", "create", f"{stage}.backup")
-    for key in (f"--unlock-key-file={stage}.key", f"--recovery-key-file={stage}-recovery.key"):
-        admin.ok("backup", "verify", f"{stage}.backup", key)
-    readable = (
-        ReleaseShell(admin.home, earlier).run("backup", "verify", f"{stage}.backup", key).code == 0
-    )
-    assert readable == (stage == "mixed" or earlier.store_format == NEW.store_format)
-
-    cluster.create_secret(f"{stage}-last", b"x")  # Later requests wait for its revision.
-    for path in (f"/v1/teams/{stage}", f"/v1/configs/{stage}.conf", f"/v1/services/{stage}"):
-        *others, last = (
-            cluster.call("GET", path, managers=[manager]) for manager in cluster.managers
-        )
-        assert last.status == 200, last.body
-        assert [what for other in others for what in find_regressions(last.body, other.body)] == []
+    admin.ok("backup", "create", "before.backup")
+    writer = Writer(cluster)
+    writing = threading.Thread(target=writer.run)
+    with contextlib.ExitStack() as stack:
+        for process in (*cluster.managers, *cluster.agents):
+            stack.callback(process.kill)
+        programs = []
+        for agent in cluster.agents:
+            wait_until(lambda a=agent: a.read("till", "tls.crt"), f"{agent.name} has the files")
+            argv = [agent.argv[0], "exec", "--service", "till", "--run-dir", str(agent.run_dir)]
+            with (agent.base / "reads").open("wb") as reads:
+                argv += ["--", "/usr/bin/python3", "-I", "-c", READER]
+                program = subprocess.Popen(argv, env=agent.env, stdout=reads, cwd="/")
+            programs.append(stack.enter_context(program))
+            stack.callback(program.terminate)
+        before = inspect_unchanged_objects(site)
+        writing.start()
+        stack.callback(writing.join)
+        stack.callback(writer.stopping.set)
+        admin.release = NEW
+        yield Upgrade(site, writer, programs, before)
 
 
-def _assert_managers_cooperate(site: ReleaseCluster, stage: str) -> None:
-    """Assert that a write through any manager reaches all other managers and the node."""
-    cluster = site.cluster
-    for manager in cluster.managers:
-        name = f"{stage}-{manager.name}"
-        made = cluster.call("POST", f"/v1/secrets?name={name}", b"x", managers=[manager])
-        assert made.status == 201, made.body
-        for reader in cluster.managers:
-            found = cluster.call("GET", f"/v1/secrets/{name}", managers=[reader])
-            assert found.status == 200, (name, reader.name, found.body)
-        value = f"{stage} by {manager.name}".encode()
-        rotated = cluster.call(
-            "POST", "/v1/secrets/db-password/versions", value, managers=[manager]
-        )
-        assert rotated.status == 200, rotated.body
-        cluster.wait_rollout(rotated.body["rollout"])
-        assert cluster.agents[0].read("web", "db-password") == value
+def test_first_upgraded_manager_waits_while_the_older_ones_serve_its_agent_and_command(
+    upgrade: Upgrade,
+) -> None:
+    upgrade.switch_manager(1, NEW)
+    assert "m2, m3; the next manager may be upgraded" in upgrade.read_local_status(1)
+    upgrade.switch_agent(1, NEW)
+    upgrade.assert_delivers("first", PREVIOUS.store_format)
+    assert "earlier release" in upgrade.site.admin.refused(1, "upgrade", "finish")
+
+
+def test_first_machine_can_go_back_and_be_upgraded_again(upgrade: Upgrade) -> None:
+    cluster = upgrade.site.cluster
+    upgrade.switch_manager(1, PREVIOUS)
+    upgrade.switch_agent(1, PREVIOUS)
+    made = cluster.call("POST", "/v1/secrets?name=back", b"x", managers=cluster.managers[:1])
+    assert made.status == 201
+    upgrade.assert_delivers("back", PREVIOUS.store_format)
+    upgrade.switch_manager(1, NEW)
+    upgrade.switch_agent(1, NEW)
+
+
+def test_last_older_manager_serves_alone_with_the_votes_of_two_that_wait(upgrade: Upgrade) -> None:
+    upgrade.switch_manager(2, NEW)
+    assert "of m3; the next manager may be upgraded" in upgrade.read_local_status(2)
+    upgrade.switch_agent(2, NEW)
+    upgrade.assert_delivers("second", PREVIOUS.store_format)
+
+
+def test_upgraded_managers_take_over_when_the_last_older_one_stops(upgrade: Upgrade) -> None:
+    *upgraded, last = upgrade.site.cluster.managers
+    last.stop()
+    wait_until(lambda: all(manager.state() == "serving" for manager in upgraded), "they serve")
+    upgrade.assert_delivers("raised", NEW.store_format)
+    finished = upgrade.site.admin.json("upgrade", "finish")
+    assert finished == {"format": NEW.store_format, "changed": False}
+
+
+def test_older_manager_refuses_the_raised_store_and_serves_once_it_is_upgraded(
+    upgrade: Upgrade,
+) -> None:
+    site = upgrade.site
+    last = site.cluster.managers[-1]
+    last.start()
+    assert "run the release that the other managers run" in site.unlock(last, PREVIOUS).stderr
+    upgrade.switch_manager(3, NEW)
+    assert last.state() == "serving"
+    upgrade.switch_agent(3, NEW)
+    upgrade.assert_delivers("last", NEW.store_format)
+
+
+def test_no_read_has_failed_and_no_write_was_lost_or_held_up_for_long(upgrade: Upgrade) -> None:
+    site, stored = upgrade.site, dict(upgrade.writer.stored)
+    upgrade.writer.stopping.set()
+    times = [*stored.values(), time.monotonic()]
+    for agent, program in zip(site.cluster.agents, upgrade.programs, strict=True):
+        reads = (agent.base / "reads").read_text().splitlines()
+        print(f"{agent.name}: {len(reads)} reads")  # noqa: T201  # shown by -rP
+        assert program.poll() is None
+        assert set(reads) == {"read"}
+    pause_s = max(after - before for before, after in itertools.pairwise(times))
+    print(f"{len(stored)} writes; the longest pause was {pause_s:.1f} s")  # noqa: T201  # as above
+    assert pause_s <= LONGEST_PAUSE_S
+    assert stored.keys() <= set(site.admin.ok("secret", "ls", "--quiet").split())
+    after = inspect_unchanged_objects(site)
+    assert list(find_regressions(upgrade.before, after, VOLATILE_FIELDS)) == []
+    assert site.admin.json("audit", "verify")["whole"]
+
+
+def test_previous_release_restores_the_backup_from_before_the_upgrade(upgrade: Upgrade) -> None:
+    old = upgrade.site
+    with empty_cluster("sqlite") as cluster:
+        site = ReleaseCluster(cluster, ReleaseShell(cluster.base / "admin", PREVIOUS), old.key_file)
+        manager = site.add_manager(PREVIOUS)
+        site.admin.ok(
+            "backup", "restore", str(old.admin.home / "before.backup"), "--engine", "sqlite",
+            "--unlock-key-file", str(old.key_file), "--admin-socket", str(manager.admin_socket),
+        )  # fmt: skip
+        agent = site.add_agent(PREVIOUS, "fresh")
+        wait_until(lambda: agent.read("till", "pin") == b"pin-before", "the value is delivered")
