@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.secrets import Prune, Rollback
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.secrets import RotationSchedule, VersionState
+from strongroom.cluster.store.records.secrets import RotationSchedule
 from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.deliveries import deliver
@@ -115,12 +115,11 @@ async def test_reuse_of_a_value_that_an_early_release_marked_without_a_digest_is
     lab: DispatchLab,
 ):
     await rotate(lab, b"fresh")
+    await rotate(lab, b"fresher")  # an open rollout needs the version before the primary
     secret = lab.view.secret_by_name("db").record
-    stolen, fresh = secret.versions
-    marked = msgspec.structs.replace(
-        stolen, state=VersionState.RETIRED, exposed_at=lab.clock.now_s(), exposed_by=NODE
-    )
-    await lab.write(msgspec.structs.replace(secret, versions=(marked, fresh)))
+    stolen, *later = secret.versions
+    marked = msgspec.structs.replace(stolen, exposed_at=lab.clock.now_s(), exposed_by=NODE)
+    await lab.write(msgspec.structs.replace(secret, versions=(marked, *later)))
     assert not lab.view.exposed_values.values()
     assert await prune(lab) == [1]
     assert (await rotate(lab, STOLEN))["must_rotate"] == MARK
