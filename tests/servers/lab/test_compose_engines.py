@@ -270,3 +270,32 @@ def test_uninstall_succeeds_with_a_warning_if_the_docker_image_is_missing(clone)
     assert done.returncode == 0, done.stderr
     assert not leftover.exists()
     assert "were not checked" in done.stderr
+
+
+UPGRADED_MANAGER = """#!/bin/sh
+case "$*" in
+compose*" build "* | compose*" up -d --no-deps m1") ;;
+compose*" up "*) exit 1 ;;
+compose*) shift; exec docker-compose "$@" ;;
+ps*service=m1*) echo 0123abcd ;;
+exec*"strongroom status"*) cat "$HOME/state" ;;
+exec*"strongroom unlock") echo "$UNLOCKED" >"$HOME/state"; [ "$UNLOCKED" = waiting ] ;;
+esac
+"""
+
+
+@pytest.mark.parametrize(
+    ("unlocked", "code", "advice"),
+    [("waiting", 0, "waits for the others"), ("starting", 1, "is unlocked, but does not serve")],
+    ids=["older managers serve", "the store is full"],
+)
+def test_small_cluster_start_returns_at_a_manager_that_cannot_upgrade_its_store_yet(
+    clone: Path, unlocked: str, code: int, advice: str
+) -> None:
+    add_program(clone, "docker", UPGRADED_MANAGER)
+    (clone.parent / "key").touch(0o600)
+    for state in ("locked", "waiting"):
+        (clone.parent / "state").write_text(state)
+        done = run_shell(clone, f"{SMALL_CLUSTER} start --key ../key", UNLOCKED=unlocked)
+        assert done.returncode == code, done.stderr
+        assert advice in done.stdout + done.stderr
