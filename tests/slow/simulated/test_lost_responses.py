@@ -65,7 +65,7 @@ def begin_rotation(admin, cluster):
 def find_step(admin):
     """Return the rotation's step and whom it waits for, after the admin has renewed in it."""
     admin.run_ok("secret ls")
-    found = re.search(r"^control .* (\d) of 3 +(.*)", admin.run_ok("ca ls"), re.MULTILINE)
+    found = re.search(r"^control .* (\d) of 3 +(.*?)  ", admin.run_ok("ca ls"), re.MULTILINE)
     return found and (int(found[1]), found[2])
 
 
