@@ -2,10 +2,14 @@
 
 import json
 import zipfile
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
+MADE_AT = datetime(2025, 1, 1, tzinfo=UTC)
+"""The date at which the clock stood when the data directories and backups were written."""
+LATER_S = MADE_AT.timestamp() + 600
 
 
 def unpack_data_dir(version: str, data_dir: Path) -> None:

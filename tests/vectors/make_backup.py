@@ -20,7 +20,8 @@ from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, PastClock, StoreFiller, build_config
+from tests.vectors.make_data_dir import DOMAIN, HERE, MADE_AT, VALUES, StoreFiller
+from tests.vectors.stores import ShiftedClock, build_config
 
 
 async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
@@ -29,7 +30,7 @@ async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
     The dictionary has the keys that decrypt the backups, and the sample secrets' values.
     """
     entropy = Entropy()
-    life = Lifecycle(build_config(base), PastClock(), entropy)
+    life = Lifecycle(build_config(base), ShiftedClock(MADE_AT.timestamp()), entropy)
     try:
         unlock_key = life.new_unlock_key()
         await life.init(

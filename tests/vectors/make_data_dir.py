@@ -6,45 +6,33 @@ stored beside the directory.
 """
 
 import asyncio
-import contextlib
 import json
 import sys
 import tempfile
 import zipfile
-from collections.abc import AsyncIterator
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from strongroom.cluster.config import Config
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.engine.sqlite import SqliteEngine
-from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.serving import UnlockedManager
-from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
-from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import (
-    ManagerId,
     NodeId,
     SecretId,
     ServiceId,
     VersionNumber,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
-from strongroom.cluster.store.records.kinds import Kind as RecordKind
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.secrets import RotationRecord, RotationStep
@@ -57,24 +45,13 @@ from strongroom.cluster.store.records.services import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.clusters.running import TRUST_DOMAIN
-from tests.harness.network.ports import find_free_ports
+from tests.vectors.data_dirs import MADE_AT
+from tests.vectors.stores import ShiftedClock, build_config, count_records, open_stopped_store
 
 HERE = Path(__file__).parent
 DOMAIN = TRUST_DOMAIN
-MADE_AT = datetime(2025, 1, 1, tzinfo=UTC)
 VALUES = {"db": (b"first", b"second"), "token": (bytes(range(0, 256, 8)),)}
 CONFIG = b"listen = 8080\n"
-
-
-class PastClock(Clock):
-    """The system clock, with its wall time set back to a fixed date in the past."""
-
-    def __init__(self) -> None:
-        self._behind_s = super().now_s() - MADE_AT.timestamp()
-
-    def now_s(self) -> float:
-        """Return the current time of a clock that started at `MADE_AT`."""
-        return super().now_s() - self._behind_s
 
 
 class StoreFiller:
@@ -150,7 +127,7 @@ class StoreFiller:
 
 async def create_data_dir(base: Path) -> str:
     """Fill the data directory of a manager under `base`, and return its unlock key."""
-    life = Lifecycle(build_config(base), PastClock(), Entropy())
+    life = Lifecycle(build_config(base), ShiftedClock(MADE_AT.timestamp()), Entropy())
     try:
         key = life.new_unlock_key()
         await life.init(
@@ -166,47 +143,6 @@ async def create_data_dir(base: Path) -> str:
     finally:
         await life.stop()
     return key
-
-
-def build_config(base: Path) -> Config:
-    """Return the configuration of a manager with its directories under `base`."""
-    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
-    for place in (base / "data", base / "run"):
-        place.mkdir(mode=0o700, exist_ok=True)
-    return Config("m1", "127.0.0.1", base / "data", base / "run", api, join, peer)
-
-
-@contextlib.asynccontextmanager
-async def open_stopped_store(base: Path, key: str) -> AsyncIterator[SealedStore]:
-    """Open the store of a stopped manager, so that no background task changes it."""
-    config, entropy = build_config(base), Entropy()
-    unlock_key = UnlockKey.parse(SecretBytes(key.encode()))
-    contents, _ = open_seal_file(config.seal_file, unlock_key)
-    engine = await SqliteEngine.open(config.engine_dir / SQLITE_FILE, Clock())
-    try:
-        wrapped = await load_wrapped_keyring(engine)
-        assert wrapped is not None
-        store = await SealedStore.open(
-            engine,
-            Keyring.unwrap(contents.root_key, wrapped),
-            root_key=contents.root_key,
-            manager_id=ManagerId(contents.manager_id),
-            boot=entropy.id(),
-            clock=Clock(),
-            entropy=entropy,
-        )
-        try:
-            yield store
-        finally:
-            await store.close()
-    finally:
-        await engine.close()
-
-
-def count_records(store: SealedStore) -> dict[str, int]:
-    """Return the number of records of each kind, except secret values."""
-    kinds = [kind for kind in RecordKind if kind is not RecordKind.SECRET_VALUE]
-    return {kind.value: sum(1 for _ in store.view.table(kind).values()) for kind in kinds}
 
 
 async def _create_and_count(base: Path) -> tuple[str, dict[str, int]]:
@@ -236,7 +172,7 @@ def main() -> None:
         "trust_domain": DOMAIN,
         "values": {name: [value.hex() for value in values] for name, values in VALUES.items()},
         "config": CONFIG.decode(),
-        "records": {kind: count for kind, count in counts.items() if count},
+        "records": counts,
     }
     (HERE / f"{name}.json").write_text(json.dumps(known, indent=2) + "\n")
     sys.stdout.write(f"{HERE / name}.bin\n")

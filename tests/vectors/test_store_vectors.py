@@ -14,14 +14,18 @@ from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey, open_root_key
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from strongroom.cluster.store.audit_chain import AUDIT_KIND
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.records.audit import AuditChange
 from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.deliveries import DeliveryRecord
 from strongroom.cluster.store.records.kinds import Kind
+from tests.vectors.data_dirs import LATER_S
+from tests.vectors.stores import assert_intact, read_values, restore_backup, run_manager
 
 HERE = Path(__file__).parent
+BACKUPS = sorted(path.stem for path in HERE.glob("backup_v*.json"))
 
 
 @pytest.mark.parametrize("key_name", ["unlock_key", "recovery_key"])
@@ -83,19 +87,7 @@ def test_sample_backups_from_store_format_3_onwards_still_decrypt(name: str, sto
     assert values == {b"first", b"second", b"later", b"listen = 8080\n"}
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "backup_v1",
-        "backup_v2",
-        "backup_v0_3_0",
-        "backup_v0_4_0",
-        "backup_v0_5_0",
-        "backup_v0_7_0",
-        "backup_v0_8_0",
-        "backup_v0_9_0",
-    ],
-)
+@pytest.mark.parametrize("name", BACKUPS)
 def test_saved_records_that_contain_keys_reencode_to_identical_bytes(name: str) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
@@ -126,6 +118,21 @@ def test_saved_audit_entries_in_store_format_8_keep_their_address_and_changes() 
     )
     assert removal.address == "192.0.2.1"
     assert removal.changes[0] == AuditChange("secret/token", "exists", "yes", "no")
+
+
+@pytest.mark.parametrize("name", BACKUPS)
+async def test_saved_backup_is_restored_with_the_newest_format(tmp_path: Path, name: str) -> None:
+    known = json.loads((HERE / f"{name}.json").read_text())
+    files = [path for path in (HERE / f"{name}_whole.bin", HERE / f"{name}.bin") if path.exists()]
+    values = known["values"]
+    if len(files) > 1:  # the increment removes one secret, and creates another
+        values = {"db": values["db"], "new": [b"later".hex()]}
+    async with run_manager(tmp_path, LATER_S) as manager:
+        await restore_backup(manager, files, known["unlock_key"])
+        store = manager.serving().store
+        assert store.view.format == NEWEST_FORMAT
+        assert read_values(store) == values
+        await assert_intact(store)
 
 
 def test_saved_audit_exports_in_format_1_still_decrypt(tmp_path: Path) -> None:
