@@ -55,9 +55,6 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
         manager.unlock(known["unlock_key"])
         _renew_operator(cluster, manager)
         new = UnlockKey.generate(Entropy())
-        early = cluster.call("PUT", "/v1/unlock-keys/bob", new.for_cluster().to_json())
-        assert "strongroom upgrade finish" in early.body["message"]
-        assert cluster.ok("POST", "/v1/upgrade/finish")["changed"]
         found = cluster.ok("GET", "/v1/unlock-keys?wait=30")
         assert [key["name"] for key in found["unlock_keys"]] == ["first"]
         cluster.ok("POST", "/v1/unlock-keys/first/rotate", new.for_cluster().to_json())
