@@ -224,9 +224,16 @@ def test_interrupted_key_creation_warns_that_the_saved_key_may_be_invalid(interr
     assert Path("out/key").read_text().startswith("SR")
 
 
-def test_recovery_key_written_to_dev_null_prints_a_warning(manager):
+def test_recovery_key_for_dev_null_is_refused(manager):
     manager.on("POST /v1/recovery-keys", (201, {"id": "k"}))
     with start_script("strongroom backup key create --output - >/dev/null") as process:
+        assert "nobody would have the recovery key" in wait_for_exit(process)[2]
+    assert manager.requests == []
+
+
+def test_token_written_to_dev_null_prints_a_warning(manager):
+    manager.on("POST /v1/tokens", (201, {"id": "t", "token": "SRTKN-1"}))
+    with start_script("strongroom token create --role worker >/dev/null") as process:
         assert "nobody has it" in wait_for_exit(process)[2]
 
 

@@ -5,6 +5,7 @@ import shlex
 import pytest
 
 from tests.harness.clients.signing import SshSigner, make_digest
+from tests.harness.clusters.command_line import SCRIPTS
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.documentation.pages import read_section
@@ -109,6 +110,33 @@ def test_documented_offboarding_steps_find_and_rotate_the_secrets_of_a_removed_o
         assert "the root key is replaced" in follow("key rotate --root")
         follow("backup create FILE")
         assert site.keys_that_open_a_new_backup("first.key", "new.key") == {"new.key"}
+
+
+def test_piped_list_of_leftovers_runs_in_a_shell_and_neither_writes_nor_loses_a_key(tmp_path):
+    with rights_site(tmp_path) as site:
+        shell = site.shell
+        site.add_operator("bob", "admin")
+        shell.ok("key", "unlock", "add", "machine", "--output", "old.key", *AS_BOB)
+        (manager,) = site.cluster.managers
+        manager.stop()
+        manager.argv += ["--unlock-key-file", str(shell.home / "old.key")]
+        manager.start()
+        wait_until(lambda: manager.state() == "serving", "it unlocks itself")
+        shell.ok("operator", "rm", "bob")
+        wait_until(lambda: "rotate machine" in shell.ok("operator", "leftovers"), "it is in use")
+        shell.env["PATH"] = f"{SCRIPTS}:{shell.env['PATH']}"
+        script = "strongroom operator leftovers | sh -e"
+
+        discarded = shell.run_program("sh", "-c", f"{script} >/dev/null")
+        assert discarded.code == 1
+        assert site.keys_that_open_a_new_backup("old.key") == {"old.key"}
+
+        done = shell.run_program("sh", "-c", script)
+        assert done.code == 0, done.stderr
+        assert {file.name for file in shell.home.glob("*.key")} == {"first.key", "old.key"}
+        (shell.home / "new.key").write_text(done.stdout.splitlines()[0])
+        assert site.keys_that_open_a_new_backup("old.key", "new.key") == {"new.key"}
+        assert shell.ok("operator", "leftovers") == ""
 
 
 def test_status_warns_while_a_managers_unlock_key_file_is_outdated(tmp_path):

@@ -99,6 +99,8 @@ def test_cluster_restored_after_a_theft_refuses_stolen_credentials_but_keeps_its
         for line in printed.splitlines():
             if line.startswith("  strongroom "):
                 _run_command(admin, line, new, agent)
+        assert "  strongroom backup key create --output -" in printed
+        assert not (admin.home / "recovery.key").exists(), "nor must the new recovery key"
         refusal = admin.refused(1, "node", "admit", "n1")
         assert "proves nothing; run `strongroom node trust n1" in refusal
         assert "secret db must be rotated" in admin.run("status").stdout

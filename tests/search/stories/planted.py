@@ -36,7 +36,7 @@ BUGS: Final = {
         (
             (
                 "cluster/cli/secrets/secret_rotation.py",
-                'requested = started.get("requested_operation")',
+                'requested = started["requested_operation"]',
                 "requested = None",
             ),
             (
@@ -55,7 +55,11 @@ BUGS: Final = {
                 " or (overlap_s is None and secret.primary.exposed_at is not None)",
                 "",
             ),
-            ("cluster/cli/delivery/exposure.py", 'if "secrets" in exposure:', "if False:"),
+            (
+                "cluster/cli/delivery/exposure.py",
+                'for row in exposure["secrets"]}',
+                'for row in exposure["secrets"] if row.get("is_primary")}',
+            ),
         ),
     ),
     # A pin or --give-up ends a rotation, and its revocation with it.

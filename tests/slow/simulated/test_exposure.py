@@ -41,13 +41,12 @@ def test_evict_wipes_the_node_and_marks_its_secrets_for_rotation(cluster: Runnin
 
     output = shell.ok("node", "evict", "n1", "--rotate")
     assert "its agent reported that it wiped all files" in output
-    assert "rotating 0, must be rotated 2, nothing to do 0" in output
+    assert "\n2 secrets must be rotated\n" in output
     stolen, other = cluster.agents
     assert stolen.read("wide", "credential") is None
     assert other.read("wide", "credential") == b"credential"
     done = shell.run("secret", "ls")
-    assert "secret credential must be rotated: node n1 was evicted" in done.stderr
-    assert "secret key must be rotated" in done.stderr
+    assert "secrets credential, key must be rotated: node n1 was evicted" in done.stderr
     assert "unused" not in done.stderr
     assert "secret key must be rotated: node n1 was evicted; see" in shell.ok("status")
 

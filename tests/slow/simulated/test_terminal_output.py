@@ -184,14 +184,14 @@ def test_piped_output_keeps_the_layout_of_earlier_releases(shell: Shell) -> None
     assert shell.screen("service ls", "-q") == ["shop", "web"]
 
 
-def test_piped_output_omits_fields_that_earlier_releases_lacked(shell: Shell) -> None:
-    assert "imported" in shell.json("secret", "inspect", "db")["versions"][0]
-    assert re.search(r"^  NUMBER .* EXPOSED BY$", shell.ok("secret", "inspect", "db"), re.MULTILINE)
+def test_piped_output_has_every_field_and_the_newer_ones_last(shell: Shell) -> None:
+    assert re.search(r"(?m)^  NUMBER .* EXPOSED BY  IMPORTED$", shell.ok("secret", "inspect", "db"))
     create = "service create lonely --constraint node.labels.a==b --detach"
     created = shell.json(*create.split())
     try:
-        assert shell.json("rollout", "inspect", created["rollout"])["waiting"]
-        assert "\nwaiting:" not in shell.ok("rollout", "inspect", created["rollout"])
+        *_, targets, waiting = shell.ok("rollout", "inspect", created["rollout"]).splitlines()
+        assert targets == "targets: -"
+        assert waiting.startswith("waiting: ")
     finally:
         shell.ok("service", "rm", "lonely")
 

@@ -60,8 +60,6 @@ class Canned:
     def respond(self, request: ReceivedRequest) -> Reply:
         self.requests.append(request)
         known = self._responses.get(f"{request.method} {request.path.partition('?')[0]}")
-        if known is None and request.path.endswith("/preview"):  # imitate an older manager
-            return 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
         if known is None:
             return 404, {"code": "not_found", "message": "no canned answer", "retryable": False}
         response = known.pop(0) if len(known) > 1 else known[0]

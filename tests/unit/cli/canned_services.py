@@ -5,7 +5,17 @@ from typing import Any
 from tests.unit.cli.canned import Canned
 
 CHANGED = {"id": "s", "name": "web", "spec_number": 2, "rollout": "r1"}
-DONE = {"done": True, "reached": 1, "total": 1, "elapsed_s": 1.25, "targets": []}
+DONE = {
+    "state": "finished",
+    "step": 0,
+    "done": True,
+    "reached": 1,
+    "total": 1,
+    "nodes_reached": 1,
+    "nodes": 1,
+    "elapsed_s": 1.25,
+    "targets": [],
+}
 SPEC: dict[str, Any] = {
     "references": [
         {
@@ -20,6 +30,7 @@ SPEC: dict[str, Any] = {
         {"source": "key", "target": "key.pem", "mode": "0400", "version": 2},
     ],
     "constraints": ["node.labels.zone==a"],
+    "placement_prefs": [],
     "replicas": 2,
     "global": False,
     "uid": 1000,
@@ -33,6 +44,7 @@ SERVICE = {"id": "s", "name": "web", "spec": SPEC, "previous_spec": None, "spec_
 def stub_service(manager: Canned) -> None:
     manager.on("POST /v1/services", (201, CHANGED))
     manager.on("GET /v1/services/web", (200, SERVICE))
+    manager.on("POST /v1/services/web/preview", (200, {}))
     manager.on("PUT /v1/services/web", (200, CHANGED))
     manager.on("POST /v1/services/web/rollback", (200, CHANGED))
     manager.on("GET /v1/rollouts/r1", (200, DONE))

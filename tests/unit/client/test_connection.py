@@ -228,7 +228,7 @@ def test_client_learns_addresses_of_ready_managers_from_status(
         {"name": "m3", "state": "joining", "leader": False, "api_address": "127.0.0.1:8"},
     ]
     manager.on("GET /v1/status", (200, {"managers": managers, "findings": []}))
-    assert run("status").code == 0
+    assert run("status", "-q").code == 0
     assert files.seen("lab").endpoints == (manager.endpoint, "127.0.0.1:9")
 
 

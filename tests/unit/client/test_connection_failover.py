@@ -191,7 +191,7 @@ def test_operation_unknown_to_an_older_manager_advises_an_upgrade(run, context, 
     manager.on("POST /v1/secrets/db/confinement/preview", lacking)
     done = run("secret", "update", "db", "--confine", "node.name==n1")
     assert done.code == 1
-    assert "`strongroom upgrade finish`" in done.err
+    assert "runs an earlier release, which lacks this operation; upgrade every manager" in done.err
 
 
 def test_client_on_a_manager_host_uses_loopback_if_the_saved_address_is_unreachable(

@@ -5,18 +5,21 @@ import pytest
 from strongroom.cluster.cli.machines import ca, key
 from strongroom.cluster.cli.machines import manager as manager_command
 from strongroom.cluster.client import connection
+from tests.unit.cli.canned_services import DONE
 
 AWAY = 503, {"code": "no_quorum", "message": "no majority", "retryable": True}
 ROTATION = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
+STARTED = {"name": "db", "operation": "o1", "requested_operation": "o1", "requested_at": "now"}
+BACKLOG = {"revocations": [], "revoked": [], "other_passwords": []}
 WAITS = {
     # command: its change with the response, and its poll with the last response
     "secret rotate db": (
         ("POST /v1/secrets/db/versions", {"name": "db", "version": 2, "rollout": "r1"}),
-        ("GET /v1/rollouts/r1", {"id": "r1", "done": True, "targets": []}),
+        ("GET /v1/rollouts/r1", {**DONE, "id": "r1"}),
     ),
     "secret rotate db --generate": (
-        ("POST /v1/secrets/db/rotation", {"name": "db", "operation": "o1", "step": "generate"}),
-        ("GET /v1/secrets/db/rotation", {"rotation": ROTATION}),
+        ("POST /v1/secrets/db/rotation", STARTED),
+        ("GET /v1/secrets/db/rotation", {"rotation": ROTATION, **BACKLOG}),
     ),
     "ca rotate workload": (
         ("POST /v1/authorities/workload/rotate", {"id": "w2", "role": "workload", "started": True}),
@@ -24,7 +27,7 @@ WAITS = {
     ),
     "key rotate --root": (
         ("POST /v1/keys/root/rotate", {"started": True, "step": 1}),
-        ("GET /v1/keys/root", {"step": None, "waiting": []}),
+        ("GET /v1/keys/root", {"step": None, "unlock_keys": [], "recovery_keys": []}),
     ),
     "manager rm m3": (
         ("DELETE /v1/managers/m3", {"id": "m3", "name": "m3", "managers_left": 3}),
@@ -32,7 +35,7 @@ WAITS = {
     ),
     "node evict n1": (
         ("POST /v1/nodes/n1/evict", {"id": "n1", "name": "n1", "held": 1, "secrets": []}),
-        ("GET /v1/nodes/n1/exposure", {"held": 0, "receipts": []}),
+        ("GET /v1/nodes/n1/exposure", {"held": 0, "live": 0, "receipts": []}),
     ),
 }
 

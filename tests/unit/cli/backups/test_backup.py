@@ -37,7 +37,7 @@ def test_backup_create_writes_a_private_file_and_never_overwrites_it(
     done = run("backup", "create", str(path))
     assert done.code == 0
     assert done.err == ""
-    assert done.out == f"{path}: backup of 2025-01-01T00:00:01Z, 44 records, 15 audit links\n"
+    assert done.out == f"{path}: backup of 2025-01-01T00:00:01Z, 44 records, 15 audit records\n"
     assert path.read_bytes() == CONTENT
     assert path.stat().st_mode & 0o777 == 0o600
     again = run("backup", "create", str(path))
@@ -68,7 +68,7 @@ def test_incremental_backup_request_identifies_its_base_backup_by_revision_and_d
     done = run("backup", "create", "--since", str(WHOLE), str(tmp_path / "b"))
     assert done.code == 0
     assert done.err == ""
-    assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit links" in done.out
+    assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit records" in done.out
     query = parse_qs(urlsplit(manager.get_only_request().path).query)
     base = {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
     assert query == {**base, "exported": ["0"]}

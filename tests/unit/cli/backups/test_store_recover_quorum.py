@@ -81,7 +81,10 @@ def test_yes_flag_skips_the_confirmation_prompt_of_recover_quorum(
     done = run(*words, "--yes")
     assert done.code == 0
     assert done.out == "opening the store\nthis manager is now the only one of the cluster\n"
-    assert json.loads(admin.requests[-1].body) == {"data_may_be_lost": True}
+    assert json.loads(admin.requests[-1].body) == {
+        "data_may_be_lost": True,
+        "await_admission": False,
+    }
     assert "recent evictions" in done.err
     assert "lost restrictions and removals are undone at once" in done.err
 
@@ -125,7 +128,7 @@ def test_only_a_terminal_gets_a_placeholder_for_the_unknown_context(
     files.save(context._replace(name="other"))
     commands = [["backup", "rights", "admit", kind] for kind in ("team", "unlock-key")]
     rights = [{"kind": "team", "description": "x", "command": command} for command in commands]
-    review = {"rights": rights, "operators": ["alice"], "unlock_keys": []}
+    review = {"rights": rights, "operators": ["alice"], "unlock_keys": [], "waiting_nodes": []}
     line = json.dumps({"step": "rights are suspended", "review": review}).encode()
     admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)

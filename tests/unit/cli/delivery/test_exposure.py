@@ -46,6 +46,7 @@ EXPOSURE: dict[str, Any] = {
     "live": 1,
     "held": 0,
     "same_name": [],
+    "secrets": [],
     "receipts": [ROW],
 }
 EVICTED: dict[str, Any] = {
@@ -101,12 +102,12 @@ def test_evict_rotate_waits_for_automatic_rotations(
 ) -> None:
     report = [{"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}]
     manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "secrets": report, "rotating": 1}))
-    rotated = {**EXPOSURE, "receipts": [{**ROW, "version_state": "active"}]}
+    rotating = {**EXPOSURE, "secrets": report}
     path = f"GET /v1/nodes/{'n' * 26}/exposure"
-    manager.on(path, (200, EXPOSURE), (200, EXPOSURE), (200, rotated))
+    manager.on(path, (200, rotating), (200, rotating), (200, EXPOSURE))
     assert run("node", "evict", "n1", "--rotate").code == 0
     assert len(manager.requests) == 4
-    manager.on(path, (200, EXPOSURE))
+    manager.on(path, (200, rotating))
     done = run("node", "evict", "n1", "--rotate", "--timeout", "0s")
     assert done.code == 4
     assert "still rotating after 0 s: db; the rotations continue" in done.err
@@ -119,21 +120,6 @@ def test_evict_detach_sends_only_the_eviction_request(
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     assert run("node", "evict", "n1", "--detach", *flags).code == 0
     assert manager.get_only_request().json == {"rotate": bool(flags)}
-
-
-def test_evict_with_an_older_manager_does_not_wait_for_a_config_to_be_rotated(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    """A config and a secret can have the same name, but only the secret needs a rotation."""
-    config = {**ROW, "config": True, "secret_id": "c" * 26}
-    rotating = {"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}
-    retired = {**ROW, "config": False, "version_state": "retired"}
-    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "secrets": [rotating]}))
-    path = f"GET /v1/nodes/{'n' * 26}/exposure"
-    manager.on(path, (200, {**EXPOSURE, "receipts": [retired, config]}))
-    done = run("node", "evict", "n1", "--rotate", "--timeout", "0s")
-    assert done.code == 0
-    assert "still rotating" not in done.err
 
 
 @pytest.mark.parametrize("flags", [(), ("--detach",)])
@@ -160,7 +146,7 @@ def test_evict_prints_its_report_if_polling_fails_with_an_integrity_error(
     assert "node n1 is evicted" in done.out
 
 
-def test_evict_prints_its_report_if_an_older_manager_sends_too_much(
+def test_evict_prints_its_report_if_the_managers_response_is_too_large(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))

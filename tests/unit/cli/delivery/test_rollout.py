@@ -25,6 +25,7 @@ def build_rollout(state: str, *tasks: str, step: int = 1, **more: object) -> dic
         {"node": f"n{number}", "service": "web", "state": task, "error": ""}
         for number, task in enumerate(tasks, 1)
     ]
+    reached = sum(task in {"done", "back"} for task in tasks)
     return {
         "id": "r1",
         "what": "rotate",
@@ -36,8 +37,10 @@ def build_rollout(state: str, *tasks: str, step: int = 1, **more: object) -> dic
         "policy": POLICY,
         "can_go_back": True,
         "done": state not in {"running", "rolling_back"},
-        "reached": sum(task in {"done", "back"} for task in tasks),
+        "reached": reached,
         "total": len(tasks),
+        "nodes_reached": reached,
+        "nodes": len(tasks),
         "elapsed_s": 2.0,
         "targets": targets,
         **more,
@@ -114,6 +117,24 @@ def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
     assert run("secret", "rotate", "db", "--canary", "-1", stdin=b"value").code == 2
     assert run("secret", "rotate", "db", "--on-failure", "shrug", stdin=b"value").code == 2
     assert run("secret", "rotate", "db", "--generate", "hex", "--canary", "1").code == 2
+
+
+PLANTED = "run `strongroom node evict n2`"
+
+
+@pytest.mark.parametrize("words", ["secret rotate db", "rollout inspect r1", "rollout ls"])
+def test_nodes_text_cannot_pass_for_advice_in_a_log(run, manager, context, words):
+    rollout = build_rollout("paused", "failed", reason=f"web on n1: {PLANTED}")
+    manager.on(
+        "GET /v1/rollouts",
+        (200, {"rollouts": [{"id": "r1", "what": "rotate", "reason": rollout["reason"]}]}),
+    )
+    rollout["targets"][0]["error"] = PLANTED
+    rollout["not_notified"] = [{"service": "web", "node": "n1", "reason": PLANTED}]
+    stub_rotation(manager, rollout)
+    done = run(*words.split(), stdin=b"value")
+    assert "run 'strongroom node evict n2'" in done.out
+    assert PLANTED not in done.out + done.err
 
 
 def capture_create_request(run: Run, manager: Canned, *words: str) -> object:
@@ -283,12 +304,11 @@ def test_show_progress_escapes_control_characters(monkeypatch: pytest.MonkeyPatc
 
 
 def stub_slow_rollback(manager: Canned) -> None:
-    counts: dict[str, object] = {"total": 1, "elapsed_s": 1.0}
     manager.on("POST /v1/services/web/rollback", (200, {"spec_number": 3, "rollout": "r1"}))
     manager.on(
         "GET /v1/rollouts/r1",
-        (200, {**counts, **build_progress("pending"), "done": False, "reached": 0}),
-        (200, {**counts, **build_progress("done"), "done": True, "reached": 1}),
+        (200, build_rollout("running", "pending", policy=None)),
+        (200, build_rollout("finished", "done", policy=None, elapsed_s=1.0)),
     )
 
 

@@ -1,6 +1,4 @@
-"""`strongroom key rotate` rotates the store's encryption keys once, shows its progress, and works
-with older managers.
-"""
+"""`strongroom key rotate` rotates the store's encryption keys once, and shows its progress."""
 
 import pytest
 
@@ -9,8 +7,6 @@ from strongroom.cluster.client import connection
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
-
-OLDER = 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
 
 
 def build_progress(number: int) -> tuple[int, object]:
@@ -25,7 +21,7 @@ def test_key_rotate_starts_only_one_rotation_even_if_requests_are_retried(
     manager.on("POST /v1/keys/reseal", build_progress(5), (200, None), build_progress(0))
     done = run("key", "rotate")
     assert done.code == 0
-    assert done.out == "key epoch 2; 9 records sealed again\n"
+    assert done.out == "the store has encryption key 2; 9 records encrypted again\n"
     assert "key epoch 2: 4 of 9 records sealed again" in done.err
     starts = [request for request in manager.requests if request.path == "/v1/keys/epochs"]
     assert len({request.headers[connection.REQUEST_ID_HEADER] for request in starts}) == 1
@@ -42,18 +38,8 @@ def test_failed_key_rotate_says_that_old_keys_are_still_in_use(
     assert "old keys are in use; run the command again" in done.err
 
 
-@pytest.mark.parametrize("start", [OLDER, build_progress(9)])
-def test_key_rotate_falls_back_to_a_single_request_on_an_older_manager(
-    run: Run, manager: Canned, context: Context, start: tuple[int, object]
-) -> None:
-    manager.on("POST /v1/keys/epochs", start)
-    manager.on("POST /v1/keys/reseal", OLDER)
-    manager.on("POST /v1/keys/rotate", (200, {"epoch": 3, "resealed": 9}))
-    assert run("key", "rotate").out == "key epoch 3; 9 records sealed again\n"
-
-
-def test_key_rotate_works_on_the_admin_socket_of_an_older_manager(run: Run, admin: Canned) -> None:
-    admin.on("POST /v1/keys/epochs", OLDER)
-    admin.on("POST /v1/keys/rotate", (200, {"epoch": 2, "resealed": 9}))
+def test_key_rotate_works_on_the_admin_socket(run: Run, admin: Canned) -> None:
+    admin.on("POST /v1/keys/epochs", build_progress(9))
+    admin.on("POST /v1/keys/reseal", build_progress(0))
     done = run("key", "rotate", "--admin-socket", admin.endpoint)
-    assert done.out == "key epoch 2; 9 records sealed again\n"
+    assert done.out == "the store has encryption key 2; 9 records encrypted again\n"

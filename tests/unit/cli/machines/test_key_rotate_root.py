@@ -11,6 +11,7 @@ from tests.unit.cli.fixtures import Run, build_client_context
 
 AT = "2026-01-01T00:00:00.000Z"
 DONE = {"replaced_at": AT, "step": None, "steps": 3, "waiting": []}
+DONE |= {"unlock_keys": [], "recovery_keys": []}
 COMMAND = ("key", "rotate", "--root")
 
 

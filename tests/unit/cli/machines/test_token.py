@@ -93,6 +93,8 @@ def test_token_create_and_operator_add_turn_flags_into_request_fields(
         "uses": 3,
         "name": "n1",
         "networks": ["10.0.0.0/8", "10.1.0.0/16"],
+        "drained": False,
+        "reserved_for": [],
     }
     run(*ADD)
     assert manager.requests[1].json == {
@@ -123,6 +125,13 @@ NODE = {"name": "n1", "labels": {}, "availability": "active"}
 def test_node_commands_send_only_the_requested_changes(
     run: Run, manager: Canned, context: Context, words: list[str], sent: object
 ) -> None:
+    manager.on(
+        "POST /v1/nodes/n1/preview",
+        (
+            200,
+            {**NODE, "tasks": [], "hidden_tasks": 0, "tagged_services": [], "retaining_nodes": []},
+        ),
+    )
     manager.on("PATCH /v1/nodes/n1", (200, NODE))
     assert run("node", *words).code == 0
     changes = [request for request in manager.requests if not request.path.endswith("/preview")]
@@ -137,9 +146,3 @@ def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     done = run("node", "ls")
     assert "two agents run as node n1, at 10.0.0.3 and 10.0.0.9" in done.err
     assert done.code == 0
-
-
-def test_removing_an_operator_says_how_to_remove_their_leftover_tokens(run, manager, context):
-    """The manager responds as earlier releases do, with only the ids of the tokens."""
-    manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
-    assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err

@@ -11,7 +11,7 @@ from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run, build_client_context
 
-EVERYWHERE = (200, {"unlock_keys": [], "waiting": []})
+EVERYWHERE = (200, {"unlock_keys": [], "waiting": [], "self_unlocking": []})
 
 
 @pytest.fixture(autouse=True)

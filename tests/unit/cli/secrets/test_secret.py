@@ -6,10 +6,18 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
+from tests.unit.cli.canned_services import DONE
 from tests.unit.cli.fixtures import Run
 
 VALUE = b"\x00canary-4711\xff\n\r\x00"
-PROGRESS = {"done": True, "reached": 12, "total": 12, "elapsed_s": 0.041, "targets": []}
+PROGRESS = {
+    **DONE,
+    "reached": 12,
+    "total": 12,
+    "nodes_reached": 12,
+    "nodes": 12,
+    "elapsed_s": 0.041,
+}
 
 
 def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
@@ -84,13 +92,16 @@ def test_secret_rotate_lists_nodes_without_the_new_version_when_it_times_out(
         {"node": "n2", "service": "web", "state": "pending", "error": ""},
         {"node": "n3", "service": "web", "state": "failed", "error": "no space\x1b[2J"},
     ]
-    stub_rotation(manager, {"done": False, "reached": 1, "total": 3, "targets": targets})
+    counts = {"total": 3, "nodes": 3, "nodes_down": ["n2"]}
+    stub_rotation(
+        manager, {**DONE, **counts, "state": "running", "done": False, "targets": targets}
+    )
     done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=VALUE)
     assert done.code == 4
     assert done.out == ""
     assert done.err == (
         "strongroom: error: version 3 on 1 of 3 nodes after 0.05 s; missing: n2 (service web), "
-        "n3 (service web): no space\\x1b[2J; the change stays and continues, "
+        "n3 (service web): no space\\x1b[2J; down: n2; the change stays and continues, "
         "see `strongroom rollout inspect r1` and `strongroom node ls`\n"
     )
 
@@ -109,7 +120,11 @@ def test_secret_label_command_turns_flags_into_request_fields(
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {}}))
     assert run("secret", "label", "db", "--add", "a=b", "--remove", "c").code == 0
-    assert manager.get_only_request().json == {"add": {"a": "b"}, "remove": ["c"]}
+    assert manager.get_only_request().json == {
+        "add": {"a": "b"},
+        "remove": ["c"],
+        "keep_services": False,
+    }
     assert run("secret", "label", "db", "--remove", "c", "--keep-services").code == 0
     assert manager.requests.pop().json["keep_services"] is True
 
@@ -133,5 +148,7 @@ def test_secret_name_with_path_traversal_is_refused_before_any_request(
 
 
 def test_secret_ls_shows_a_dash_if_the_response_has_no_primary_version(run, manager, context):
-    manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "db", "versions": []}]}))
+    manager.on(
+        "GET /v1/secrets", (200, {"secrets": [{"name": "db", "versions": [], "used_by": []}]})
+    )
     assert run("secret", "ls").out.splitlines()[1].split()[:2] == ["db", "-"]

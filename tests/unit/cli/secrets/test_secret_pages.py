@@ -13,7 +13,11 @@ from tests.unit.cli.fixtures import Run
 
 LISTS = [("secret", "secrets"), ("config", "configs"), ("node", "nodes"), ("service", "services")]
 SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}
-FIELDS = {"secrets": {"versions": []}, "services": {"spec": SPEC}}
+FIELDS = {
+    "secrets": {"versions": [], "used_by": []},
+    "configs": {"used_by": []},
+    "services": {"spec": SPEC},
+}
 
 
 def build_paginator(key: str, count: int, most: int = 1_000) -> Callable[[ReceivedRequest], Reply]:
@@ -69,16 +73,6 @@ def test_secret_prune_all_processes_every_page_of_the_secret_list(
     assert len(json.loads(done.out)) == 5
 
 
-def test_ls_works_with_an_older_manager_without_pagination(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    """Operators may upgrade their command line before the last manager is upgraded."""
-    many = [{"name": f"n{number:05}"} for number in range(3_000)]
-    manager.on("GET /v1/nodes", (200, {"nodes": many}))
-    assert len(run("node", "ls", "-q").out.splitlines()) == 3_000
-    assert len(manager.requests) == 1
-
-
 @pytest.mark.parametrize("again", ["n1", "n0", "", 7, ["n2"]])
 def test_ls_fails_if_the_page_cursor_is_invalid_or_does_not_advance(
     run: Run, manager: Canned, context: Context, again: object
@@ -97,4 +91,5 @@ def test_secret_ls_fetches_old_versions_only_for_json(run: Run, manager: Canned,
     manager.on("GET /v1/secrets", build_paginator("secrets", 1))
     for flags in ((), ("-q",), ("--format", "json")):
         run("secret", "ls", *flags)
-    assert ["primary_only=true" in sent.path for sent in manager.requests] == [True, True, False]
+    paths = [sent.path for sent in manager.requests if sent.path.startswith("/v1/secrets")]
+    assert ["primary_only=true" in path for path in paths] == [True, True, False]

@@ -1,6 +1,5 @@
 """Tests the commands for generated values, schedules and hooks against canned responses."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 STARTED = {"name": "db", "operation": "o1", "step": "generate", "queued": False}
+STARTED |= {"requested_operation": "o1", "requested_at": "2027-01-02"}
 
 
 def build_status(**fields: object) -> dict[str, object]:
@@ -24,7 +24,13 @@ def build_status(**fields: object) -> dict[str, object]:
         "error": "",
         **fields,
     }
-    return {"schedule": None, "rotation": rotation}
+    backlog: dict[str, object] = {"revocations": [], "revoked": [], "other_passwords": []}
+    return {"schedule": None, "rotation": rotation, **backlog}
+
+
+@pytest.fixture(autouse=True)
+def accepted_previews(manager: Canned) -> None:
+    manager.on("POST /v1/secrets/db/preview", (200, {}))
 
 
 def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
@@ -44,6 +50,7 @@ def test_secret_create_with_generate_flag_sends_generator_settings_and_no_value(
     assert manager.get_only_request().json == {
         "generator": "hex",
         "length": 64,
+        "confine": [],
         "labels": {"team": "red"},
         "terms": {"keep": 2},
     }
@@ -81,7 +88,7 @@ def test_secret_created_with_a_rotation_hook_and_no_value_is_rotated_at_once(
     stub_rotation(manager, build_status(hook="party", login={"checked": True}))
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
-    assert done.out.endswith("version 2 is primary, and a login with it succeeded\n")
+    assert done.out.endswith("version 2 is stored, and a login with it succeeded\n")
     assert manager.requests[3].json == {}
 
 
@@ -132,7 +139,9 @@ def test_rotate_sends_the_given_generator_and_length(
     assert manager.requests[0].json == {"generator": "rsa", "length": 4096}
 
 
-@pytest.mark.parametrize("own", [None, "o2"], ids=["older manager", "with its own id"])
+@pytest.mark.parametrize(
+    "own", [None, "o2"], ids=["merged into the scheduled one", "with its own id"]
+)
 def test_rotate_exits_4_if_it_is_still_queued_at_the_timeout(
     run: Run, manager: Canned, context: Context, own: str | None
 ) -> None:
@@ -176,7 +185,7 @@ def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
     password may remain, or the account may accept other passwords.
     """
     unchecked = {"checked": False, "reason": "no TLS"}
-    rotation = build_status(hook="db", login=unchecked, started_at="2027-01-02")
+    rotation = build_status(hook="db", login=unchecked)
     revoked = [
         {"version": 0, "at": "2027-01-01", "checked": True},
         {"version": 1, "at": "2027-01-03", "open_sessions": 2, **unchecked},
@@ -188,7 +197,7 @@ def test_secret_rotate_prints_the_warnings_of_its_rotation_hook(
     )
     done = run("secret", "rotate", "db", "--generate")
     assert done.out == (
-        "version 2 is primary, and hook db confirmed it; login not "
+        "version 2 is stored, and hook db confirmed it; login not "
         "checked: no TLS\nversion 1 is revoked; login not checked: no TLS\n"
     )
     assert "logged in with version 1: 2" in done.err
@@ -297,15 +306,6 @@ def test_hook_test_command_checks_the_rotation_hook_on_every_manager(
     assert "hook party does not work on manager m3: not tested: no manager answers" in done.err
 
 
-def test_testing_a_rotation_hook_fails_on_a_manager_of_an_earlier_release(
-    run: Run, manager: Canned, context: Context
-):
-    manager.on("GET /v1/status", build_manager_list(manager.endpoint))
-    done = run("hook", "test", "party")
-    assert done.code == 1
-    assert "on manager m1: it runs an earlier release, which cannot test hooks" in done.err
-
-
 def test_secret_rotate_says_if_all_tasks_ended_during_the_rollout(run, manager, context):
     stub_rotation(manager, build_status(step="done", rollout="r1"))
     targets = [{"node": "n1", "service": "web", "state": "gone"}]
@@ -313,20 +313,10 @@ def test_secret_rotate_says_if_all_tasks_ended_during_the_rollout(run, manager, 
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
     assert done.code == 0
-    assert "in place" not in done.out
+    assert "version 2 is stored" in done.out
     assert "its tasks ended or moved" in done.out
 
 
-def test_secret_rotate_advises_an_upgrade_if_an_older_manager_reports_no_login(
-    run, manager, context
-):
-    stub_rotation(manager, build_status(hook="party"))
-    assert "upgrade finish" in run("secret", "rotate", "db", "--generate").out
-
-
-def test_secret_rotate_json_omits_revocations_if_an_older_manager_reports_none(
-    run, manager, context
-):
-    stub_rotation(manager, build_status())
-    done = run("secret", "rotate", "db", "--generate", "--format", "json")
-    assert json.loads(done.out).keys() == {*STARTED, "rotation"}
+def test_secret_rotate_claims_no_login_if_the_rotation_records_none(run, manager, context):
+    stub_rotation(manager, build_status(hook="party", login=None))
+    assert "login not checked" in run("secret", "rotate", "db", "--generate").out

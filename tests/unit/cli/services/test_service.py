@@ -187,7 +187,7 @@ def test_update_of_a_global_service_sends_no_replica_count(
     assert run("service", "update", "web", "--uid", "9").code == 0
     sent = manager.requests[1].json["spec"]
     assert sent["global"] is True
-    assert "replicas" not in sent
+    assert sent["replicas"] is None
 
 
 def test_service_update_rereads_the_spec_after_a_concurrent_change(
@@ -261,6 +261,7 @@ def test_service_ls_and_ps_show_missing_unhealthy_and_orphaned_tasks(
     ]
     mounted = {"source": "db", "target": "pw", "version_desired": 3, "version_mounted": 2}
     task = {"node": "n1", "node_state": "ready", "desired_state": "running", "error": "full"}
+    task |= {"node_id": "1", "state": "failing"}
     failing = {"health": "unhealthy", "health_detail": "exit status 3"}
     tasks = [
         {**task, **failing, "references": [{**mounted, "since": "now"}]},
@@ -272,19 +273,19 @@ def test_service_ls_and_ps_show_missing_unhealthy_and_orphaned_tasks(
     assert run("service", "ps", "web").out.splitlines() == [
         (
             "NODE  NODE STATE  DESIRED   SECRET  TARGET  VERSION  MOUNTED  SINCE  HEALTH"
-            "                    ERROR  REASON"
+            "                    ERROR  REASON           STATE"
         ),
         (
             "n1    ready       running   db      pw      3        2        now    unhealthy:"
-            " exit status 3  full   -"
+            " exit status 3  full   -                failing"
         ),
         (
             "n1    ready       running   -       -       -        -        -      -         "
-            "                full   -"
+            "                full   -                failing"
         ),
         (
             "n2    ready       orphaned  -       -       -        -        then   -         "
-            "                -      node n2 is down"
+            "                -      node n2 is down  orphaned"
         ),
     ]
     assert run("service", "ps", "web", "-q").out == "n1\nn1\n"
@@ -301,6 +302,7 @@ def test_service_ps_still_shows_file_names_on_an_80_column_terminal(
         for n in range(1, 7)
     ]
     task = {"node": "dev-node", "desired_state": "running", "references": files}
+    task |= {"node_id": "1", "state": "files_in_place"}
     manager.on("GET /v1/services/web/tasks", (200, {"tasks": [task], "ended": []}))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "80")
@@ -325,6 +327,7 @@ def test_service_ps_shows_containers_waiting_for_secrets_even_on_nodes_without_a
     run: Run, manager: Canned, context: Context
 ) -> None:
     task = {"node": "n1", "node_id": "1", "error": "", "references": []}
+    task |= {"desired_state": "running", "state": "files_in_place"}
     here = {"node": "n1", "node_id": "1", "container": "a", "volume": "v", "reason": "no lease"}
     there = {**here, "node": "n2", "node_id": "2", "container": "", "reason": "not here"}
     response = {"tasks": [task], "ended": [], "waiting": "", "held": [here, there]}
@@ -369,14 +372,14 @@ def test_service_update_prints_an_up_to_date_diff_after_a_concurrent_change(
     assert "changed setting: uid 5 -> 9\n" in run("service", "update", "web", "--uid", "9").err
 
 
-def test_service_update_dry_run_works_if_an_older_manager_lacks_the_preview_endpoint(
+def test_service_update_dry_run_prints_the_changes_and_sends_only_a_preview(
     run: Run, manager: Canned, context: Context
 ) -> None:
     stub_service(manager)
     done = run("service", "update", "web", "--secret-rm", "db", "--dry-run")
     assert done.code == 0
     assert done.out == "detached secret: db\nnothing was changed (--dry-run)\n"
-    assert "earlier release" in done.err
+    assert done.err == ""
     assert [request.path for request in manager.requests] == [
         "/v1/services/web",
         "/v1/services/web/preview",
@@ -392,6 +395,6 @@ def test_service_rollback_prints_no_diff_if_the_service_was_changed_again_meanwh
     assert done.err == ""
 
 
-def test_service_rm_succeeds_if_an_older_manager_cannot_list_lost_versions(run, manager, context):
+def test_service_rm_succeeds_if_the_manager_cannot_list_lost_versions(run, manager, context):
     manager.on("DELETE /v1/services/web", (200, {"name": "web"}))
     assert run("service", "rm", "web").code == 0

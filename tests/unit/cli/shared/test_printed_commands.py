@@ -3,6 +3,8 @@
 import shlex
 from argparse import Namespace
 
+import pytest
+
 from strongroom.cluster.cli.backups.backup_rights import print_rights
 from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 from tests.harness.fakes.screen import capture_screen
@@ -34,8 +36,9 @@ def test_comment_on_a_suggested_command_is_not_wrapped_if_the_format_flag_is_giv
     ]
 
 
-def test_new_key_is_shown_on_a_terminal_but_written_to_a_file_for_scripts() -> None:
+@pytest.mark.parametrize("for_people", [True, False])
+def test_new_key_is_shown_but_a_token_is_written_to_a_file(for_people: bool) -> None:
     key, token = (["x", "--output", file] for file in ("first.key", "ada.token"))
-    assert PrintedCommands(for_people=True).format(key) == "strongroom x --output -"
-    assert PrintedCommands(for_people=True).format(token) == "strongroom x --output ada.token"
-    assert PrintedCommands().format(key) == "strongroom x --output first.key"
+    commands = PrintedCommands(for_people=for_people)
+    assert commands.format(key) == "strongroom x --output -"
+    assert commands.format(token) == "strongroom x --output ada.token"

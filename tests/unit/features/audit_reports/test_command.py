@@ -71,6 +71,13 @@ def test_audit_query_fetches_all_pages_even_after_an_empty_page(
     ]
 
 
+def test_piped_entry_ends_with_its_address_and_changes(run, manager, context):
+    change = {"object": "", "setting": "keep", "old": "1", "new": "7"}
+    entry = {**ENTRY, "address": "10.0.0.7", "changes": [change]}
+    manager.on("GET /v1/audit", build_page(entry))
+    assert run("audit", "query").out == f"{LINE}  from 10.0.0.7  keep: 1 -> 7\n"
+
+
 def test_audit_query_accepts_timestamps_and_durations(
     run: Run, manager: Canned, context: Context
 ) -> None:
