@@ -13,8 +13,8 @@ _CLUSTER_SPECIFIC: Final = re.compile(
     r"|127\.0\.0\.1:\d+"
     r"|(?<=\")\d+\.\d+\.\d+(?=\")"  # the version of a program
 )
-_ASSIGNED_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310\d|65534)\d{5}\b')
-"""Matches a uid or gid that the manager chose; the test scripts only set 2310x and 65534."""
+_ASSIGNED_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310[0-3])\d{5}\b')
+"""Matches a uid or gid that the manager chose; the story only sets 23100 to 23103."""
 _PAGE: Final = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
 """Matches a reference to the manual., whose pages may move."""
 _HEADINGS: Final = re.compile(r"[A-Z][A-Z0-9 ]*  [A-Z0-9 ]+")

@@ -2,28 +2,21 @@
 
 import stat
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
-from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
-from tests.harness.release.releases import (
-    NEW,
-    RELEASED,
-    V1,
-    Release,
-    ReleaseCluster,
-    pair_with_current,
-)
+from strongroom.cluster.protocol import notices
+from tests.harness.clusters.running import AgentProcess, wait_until
+from tests.harness.release.releases import MIXED, Release, ReleaseCluster
 from tests.processes.release.fixtures import ClusterFactory
 
-pytestmark = pytest.mark.needs_root
+pytestmark = [pytest.mark.needs_root, pytest.mark.parametrize(("manager", "agent"), MIXED, ids=str)]
 
 UID = 23_201
 
 
-@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED), ids=str)
 def test_secret_is_delivered_and_rotated_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -75,8 +68,7 @@ def _create_shared_directory(path: Path) -> Path:
 def _build_zipapp(site: ReleaseCluster, release: Release) -> Path:
     """Build the release's `strongroom-agent.pyz`, and return its path."""
     archive = site.cluster.base / "strongroom-agent.pyz"
-    package = "agent" if release is V1 else "strongroom.agent"
-    build = [release.program("python"), "-I", "-m", f"{package}.cli.zipapp", str(archive)]
+    build = [release.program("python"), "-I", "-m", "strongroom.agent.cli.zipapp", str(archive)]
     subprocess.run(build, check=True)
     archive.chmod(0o755)
     return archive
@@ -92,7 +84,6 @@ def _run_as_service(node: AgentProcess, *words: str) -> bytes:
     return done.stdout
 
 
-@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[1:]), ids=str)
 def test_rotating_a_secret_rerenders_the_template_that_uses_it(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -103,7 +94,6 @@ def test_rotating_a_secret_rerenders_the_template_that_uses_it(
     assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
 
 
-@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[2:]), ids=str)
 def test_node_and_signed_image_restrictions_on_secrets_are_enforced_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -118,7 +108,6 @@ def test_node_and_signed_image_restrictions_on_secrets_are_enforced_across_relea
     wait_until(lambda: node.read("confined", "confined.toml") == rendered, "the file is back")
 
 
-@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[3:]), ids=str)
 def test_rotation_restarts_a_program_with_the_new_secret_value_in_its_environment(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -146,54 +135,55 @@ def test_rotation_restarts_a_program_with_the_new_secret_value_in_its_environmen
             program.terminate()
 
 
-@pytest.mark.long
-def test_agent_0_1_0_never_writes_unrendered_template() -> None:
-    """Agent 0.1.0 cannot render templates, so it must leave the service's files as they are.
+def test_failed_restart_is_reported_across_releases(
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
+) -> None:
+    site, _ = filled_cluster(manager, agent)
+    admin, (node,) = site.admin, site.cluster.agents
+    admin.ok("secret", "create", "picky", "-", stdin=b"good")
+    admin.ok("service", "create", "picky", "--secret", "picky")
+    note = _create_shared_directory(site.cluster.base / "picky") / "note"
+    argv = [
+        node.argv[0], "exec", "--service", "picky", "--run-dir", str(node.run_dir),
+        "--restart-on-change", "--", "/bin/sh", "-c",
+        f"/bin/grep good /run/secrets/picky > {note} && exec /bin/sleep 600",
+    ]  # fmt: skip
+    with subprocess.Popen(argv, env=node.env) as program:
+        try:
+            wait_until(lambda: note.exists() and note.read_text(), "it has started")
+            admin.ok("secret", "rotate", "picky", "-", "--detach", stdin=b"bad")
+            wait_until(
+                lambda: notices.RESTART_FAILED in admin.json("service", "ps", "picky")[0]["error"],
+                "the manager knows of the failure",
+            )
+        finally:
+            program.terminate()
 
-    `service ps` then advises upgrading the agent.
-    """
-    with empty_cluster() as cluster:
-        site = ReleaseCluster.initialise(cluster, NEW, NEW)
-        site.add_agent(V1)
-        admin, (node,) = site.admin, cluster.agents
-        admin.ok("secret", "create", "pw", "-", stdin=b"one")
-        admin.ok("config", "create", "app", "-", "--template", stdin=b'{{ secret "pw" }}')
-        admin.ok("service", "create", "served", "--secret", "pw")
-        admin.ok("service", "update", "served", "--config", "app", "--detach")
-        reason = "this agent cannot render the service's templates; upgrade the agent"
-        wait_until(lambda: admin.json("service", "ps", "served")[0]["error"] == reason, "refused")
-        assert node.read("served", "pw") == b"one"
-        assert node.read("served", "app") is None
-        (receipt,) = admin.json("secret", "where", "pw")["receipts"]
-        assert receipt["held"], "it still has the secret, and operators see that"
+
+def test_service_gets_its_certificate_across_releases(
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
+) -> None:
+    site, _ = filled_cluster(manager, agent)
+    (node,) = site.cluster.agents
+    site.admin.ok("service", "create", "certified", "--certificate")
+    leaf, issuer, *_ = x509.load_pem_x509_certificates(node.read("certified", "tls.crt"))
+    leaf.verify_directly_issued_by(issuer)
+    names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    (identity,) = names.get_values_for_type(x509.UniformResourceIdentifier)
+    assert identity.endswith("/certified")
 
 
-@pytest.mark.long
-def test_agent_0_1_0_keeps_working_while_both_certificate_authorities_are_rotated() -> None:
-    """Agent 0.1.0 never renews a certificate early, so a CA rotation must wait for its next
-    renewal.
-    """
-    with empty_cluster() as cluster:
-        site = ReleaseCluster.initialise(
-            cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s"
-        )
-        node = site.add_agent(V1)
-        site.admin.ok("secret", "create", "pw", "-", stdin=b"one")
-        site.admin.ok("service", "create", "served", "--secret", "pw", "--certificate")
-        before = node.read("served", "ca.crt"), Credential.load_from_node(node.data_dir).control
-        both = [site.admin.start("ca", "rotate", role) for role in ("workload", "control")]
-        number = 0
-        while any(rotation.running for rotation in both):
-            number += 1
-            value = str(number).encode()
-            site.admin.ok("secret", "rotate", "pw", "-", stdin=value)
-            assert node.read("served", "pw") == value
-            time.sleep(0.5)
-        assert [rotation.wait() for rotation in both] == [0, 0], [
-            rotation.text() for rotation in both
-        ]
-        after = node.read("served", "ca.crt"), Credential.load_from_node(node.data_dir).control
-        assert number > 1
-        assert after[0] != before[0]
-        assert len(after[1]) == 1
-        assert after[1] != before[1]
+def test_leased_file_is_wiped_without_a_manager_and_returns_with_it(
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
+) -> None:
+    """The story has taken longer than the file's lease, so the lease has been renewed."""
+    site, _ = filled_cluster(manager, agent)
+    (managing,), (node,) = site.cluster.managers, site.cluster.agents
+    assert node.read("leased", "leased") == b"leased"
+    managing.stop()
+    try:
+        wait_until(lambda: node.read("leased", "leased") is None, "the lease has ended", 45)
+        assert node.read("web", "db-password") is not None
+    finally:
+        site.start(managing, manager)
+    wait_until(lambda: node.read("leased", "leased") == b"leased", "the file is back")

@@ -1,4 +1,4 @@
-"""Backups that earlier releases created are verified and restored by today's release."""
+"""Backups that the previous release created are verified and restored by today's release."""
 
 import tempfile
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from tests.harness.clusters.running import empty_cluster
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import find_regressions
-from tests.harness.release.releases import NEW, RELEASED, Release, ReleaseCluster, ReleaseShell
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster, ReleaseShell
 from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
@@ -24,17 +24,16 @@ CASES = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 @pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
-def test_backup_of_earlier_release_restores_identical_values(
-    filled_cluster: ClusterFactory, earlier: Release, files: list[str], key: str, value: bytes
+def test_backup_of_previous_release_restores_identical_values(
+    filled_cluster: ClusterFactory, files: list[str], key: str, value: bytes
 ) -> None:
-    source, _ = filled_cluster(earlier, earlier)
+    source, _ = filled_cluster(PREVIOUS, PREVIOUS)
     (source_agent,) = source.cluster.agents
     home = source.admin.home
     expected, actual = (
         ReleaseShell(home, release).json("backup", "verify", *files, key)
-        for release in (earlier, NEW)
+        for release in (PREVIOUS, NEW)
     )
     assert list(find_regressions(expected, actual)) == []
 
@@ -71,19 +70,17 @@ def test_backup_of_earlier_release_restores_identical_values(
         assert admin.json("backup", "key", "ls") == source.admin.json("backup", "key", "ls") != []
         assert admin.json("audit", "verify")["whole"]
 
-        is_older = earlier.store_format < NEW.store_format
-        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": is_older}
+        assert admin.json("status")["format"] == NEW.store_format
         manager.stop()
         site.start(manager, NEW)
         admin.ok("secret", "rotate", "backed-up", "-", "--timeout", "60s", stdin=b"and on")
         assert agent.read("restored", "backed-up") == b"and on"
 
 
-@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 def test_old_backup_can_be_exported_and_restored_with_new_certificate_authorities(
-    filled_cluster: ClusterFactory, earlier: Release
+    filled_cluster: ClusterFactory,
 ) -> None:
-    source, _ = filled_cluster(earlier, earlier)
+    source, _ = filled_cluster(PREVIOUS, PREVIOUS)
     files, key, value = CASES["incremental, by the recovery key"]
     with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
         admin = ReleaseShell(cluster.base / "admin", NEW)
@@ -102,28 +99,18 @@ def test_old_backup_can_be_exported_and_restored_with_new_certificate_authoritie
         }
         assert marks == {path.name: True for path in Path(memory).glob("[!.]*")}
         assert admin.json("audit", "verify")["whole"]
-        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
+        assert admin.json("status")["format"] == NEW.store_format
 
 
-@pytest.mark.parametrize(
-    ("creator", "restorer"),
-    [
-        *((earlier, NEW) for earlier in RELEASED[2:]),
-        *((NEW, release) for release in RELEASED[2:]),
-    ],
-    ids=str,
-)
 def test_secret_restrictions_and_image_signatures_survive_a_restore_across_releases(
-    filled_cluster: ClusterFactory, creator: Release, restorer: Release
+    filled_cluster: ClusterFactory,
 ) -> None:
-    source, _ = filled_cluster(
-        creator, restorer if creator is NEW else creator
-    )  # the release's format
+    source, _ = filled_cluster(PREVIOUS, PREVIOUS)
     # Other tests have changed this cluster since its story's backup.
-    ReleaseShell(source.admin.home, creator).ok("backup", "create", "present.backup")
+    source.admin.ok("backup", "create", "present.backup")
     with empty_cluster() as cluster:
-        admin = ReleaseShell(cluster.base / "admin", restorer)
-        manager = ReleaseCluster(cluster, admin, source.key_file).add_manager(restorer)
+        admin = ReleaseShell(cluster.base / "admin", NEW)
+        manager = ReleaseCluster(cluster, admin, source.key_file).add_manager(NEW)
         printed = admin.ok(
             "backup", "restore", str(source.admin.home / "present.backup"), "--engine", "sqlite",
             "--unlock-key-file", str(source.key_file), "--admin-socket", str(manager.admin_socket),
@@ -140,14 +127,7 @@ def test_secret_restrictions_and_image_signatures_survive_a_restore_across_relea
         ):
             before, now = (shell.json(*question.split()) for shell in (source.admin, admin))
             assert before
-            assert (
-                list(
-                    find_regressions(before, now)
-                    if restorer is NEW
-                    else find_regressions(now, before)
-                )
-                == []
-            )
+            assert list(find_regressions(before, now)) == []
             assert len(now) == len(before)
         confinement = source.admin.json("secret", "inspect", "confined")["confined_to"]
         assert "node.name==n1" in confinement

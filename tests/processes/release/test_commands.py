@@ -1,7 +1,7 @@
 """Operators' scripts keep working, whether the CLI or the manager is upgraded first.
 
-Each release has a script of commands, called a story. Running it on that release alone gives the
-expected exit codes and JSON fields, which mixed releases must reproduce.
+The story is a script of commands. Running it on the previous release alone gives the expected exit
+codes and JSON fields, which today's release and a mix of both must reproduce.
 """
 
 import json
@@ -13,114 +13,134 @@ import pytest
 from tests.harness.release.comparison import (
     PROSE_FIELDS,
     TIMING_FIELDS,
+    find_layout_regressions,
     find_regressions,
     mask_cluster_specifics,
 )
-from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, V8, Release
-from tests.harness.release.story import LineResult, read_story
+from tests.harness.release.everything import collect_piped_output
+from tests.harness.release.releases import MIXED, NEW, PREVIOUS, Release, ReleaseShell
+from tests.harness.release.story import LineResult
 from tests.processes.release.fixtures import ClusterFactory
 
+REFUSED = [
+    ("operator ls", 3),
+    ("secret create db-password", 1),
+    ("secret create empty", 1),
+    ("secret create db-password password.txt typed-by-mistake", 2),
+    ("secret inspect nothing", 1),
+    ("service create nowhere", 4),
+    ("service create web --secret db-password --uid 23100", 1),
+    ("secret rm db-password", 1),
+    ("config rm app.toml", 1),
+    ("service update web --health-cmd /bin/false", 6),
+    ("rollout wait", 6),
+    ("manager promote n1", 1),
+    ("frobnicate", 2),
+    ("--context dora secret rotate made", 3),
+    ("--context dora token create", 3),
+    ("secret create rendered", 2),
+    ("store migrate --to sqlite", 2),
+    ("service rm nothing", 1),
+    ("secret rm pair made", 1),
+    ("secret rm pair", 1),
+    ("--context alice secret create unlabelled", 3),
+    ("--context alice secret create over-the-limit", 1),
+    ("key unlock verify --unlock-key-file carol.key", 1),
+    ("sign-on show", 1),
+    ("backup verify increment.backup", 1),
+    ("--context nightly secret ls", 3),
+    ("--context alice node update reserved", 3),
+    ("secret update confined --confine node.labels.env==prod", 1),
+    ("image check $DIGEST --service signed", 1),
+    ("backup rights admit team/blue", 1),
+    ("secret rm detached", 1),
+    ("service rollback linked --dry-run", 1),
+    ("--context returning secret ls", 3),
+    ("ca rotate root --detach", 1),
+]
+"""A part of each of the story's commands that is meant to fail, and its exit code."""
 
-@pytest.mark.parametrize(
-    ("earlier", "manager", "commands"),
-    [(old, *pair) for old in RELEASED for pair in ((NEW, old), (old, NEW), (NEW, NEW))],
-    ids=str,
-)
-def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
-    filled_cluster: ClusterFactory, earlier: Release, manager: Release, commands: Release
+PIPED = """\
+name: db
+labels:
+  app: web
+versions:
+  NUMBER  CREATED AT
+  1       today
+keep: 1
+"""
+
+
+@pytest.mark.parametrize(("manager", "commands"), [*MIXED, (NEW, NEW)], ids=str)
+def test_commands_keep_exit_codes_and_json_fields_of_previous_release(
+    filled_cluster: ClusterFactory, manager: Release, commands: Release
 ) -> None:
-    _, expected = filled_cluster(earlier, earlier)
-    actual = filled_cluster(manager, commands)[1][: len(expected)]
+    _, expected = filled_cluster(PREVIOUS, PREVIOUS)
+    _, actual = filled_cluster(manager, commands)
     broken = [
         line
         for pair in zip(expected, actual, strict=True)
         for line in _list_breaking_changes(*pair)
     ]
-    # A cluster that today's release creates, or whose upgrade it finishes, has today's format.
-    formats = f".format is {NEW.store_format} and was {earlier.store_format}"
-    broken = [line for line in broken if line != f"strongroom status --format json: {formats}"]
+    # Today's manager serves only today's store format.
+    formats = f": .format is {NEW.store_format} and was {PREVIOUS.store_format}"
+    broken = [line for line in broken if not (manager is NEW and line.endswith(formats))]
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_2_0_unless_meant_to_fail(
-    filled_cluster: ClusterFactory,
-):
-    """The compatibility tests run one script of CLI commands on several releases, and compare the
-    results. A mistyped command would fail in the same way on every release, so those tests would
-    pass without checking it.
+def test_story_succeeds_on_previous_release_unless_meant_to_fail(filled_cluster: ClusterFactory):
+    """A mistyped command would fail in the same way on both releases, so the comparison would pass
+    without checking it.
     """
-    _, expected = filled_cluster(V2, V2)
-    refused = [result for result in expected[len(read_story(V1)) :] if result.code]
-    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
-        ("--context alice secret create unlabelled --generate password", 3),
-        ("--context alice secret create over-the-limit --generate hex --label team=blue", 1),
-        ("key unlock verify --unlock-key-file carol.key", 1),
-        ("sign-on show --format json", 1),
-        ("backup verify increment.backup --unlock-key-file bob.key", 1),
-        ("--context nightly secret ls", 3),
-    ], refused
+    _, expected = filled_cluster(PREVIOUS, PREVIOUS)
+    refused = [result for result in expected if result.code]
+    assert len(refused) == len(REFUSED), [result.line for result in refused]
+    for result, (part, code) in zip(refused, REFUSED, strict=True):
+        assert part in result.line, result
+        assert result.code == code, result
+    assert any('"repair"' in result.stdout for result in expected)
 
 
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_3_0_unless_meant_to_fail(
+def test_pipes_keep_their_columns_and_keys_at_a_manager_of_the_previous_release(
     filled_cluster: ClusterFactory,
 ):
-    _, expected = filled_cluster(V3, V3)
-    refused = [result for result in expected[-len(read_story(V3)) :] if result.code]
-    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
-        ("--context alice node update reserved --reserve team=blue --yes", 3),
-        ("secret update confined --confine node.labels.env==prod", 1),
-        ("image check $DIGEST --service signed", 1),
-        ("backup rights admit team/blue", 1),
-    ], refused
-
-
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_4_0_unless_meant_to_fail(
-    filled_cluster: ClusterFactory,
-):
-    _, expected = filled_cluster(V4, V4)
-    refused = [result for result in expected[-len(read_story(V4)) :] if result.code]
-    assert [(result.line, result.code) for result in refused] == [
-        ("strongroom secret rm detached", 1)
+    """`test_data_directories.py` compares them after the manager's upgrade."""
+    site, _ = filled_cluster(PREVIOUS, PREVIOUS)
+    before, now = (
+        collect_piped_output(ReleaseShell(site.admin.home, release)) for release in (PREVIOUS, NEW)
+    )
+    broken = [
+        f"{query}: {what}"
+        for query in before
+        for what in find_layout_regressions(before[query], now[query])
     ]
+    assert not broken, "\n".join(broken)
 
 
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_5_0_unless_meant_to_fail(
-    filled_cluster: ClusterFactory,
-):
-    _, expected = filled_cluster(V5, V5)
-    refused = [result for result in expected[-len(read_story(V5)) :] if result.code]
-    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
-        ("service rollback linked --dry-run", 1),
-        ("--context returning secret ls -q", 3),
-    ], refused
+@pytest.mark.parametrize(
+    ("old", "new", "is_breaking"),
+    [
+        ("CREATED AT", "CREATED AT  STATE", False),
+        ("keep: 1\n", "keep: 2\nowner: ada\n", False),
+        ("keep: 1\n", "keep: 1\nweak: a sentence\n", False),
+        ("CREATED AT", "STATE  CREATED AT", True),
+        ("CREATED AT", "CREATED", True),
+        ("keep: 1", "owner: ada\nkeep: 1", True),
+        ("keep: 1\n", "", True),
+        ("  app: web", "  tier: 1\n  app: web", True),
+    ],
+)
+def test_comparison_accepts_new_columns_and_keys_only_at_the_end(old, new, is_breaking):
+    assert bool(list(find_layout_regressions(PIPED, PIPED.replace(old, new)))) == is_breaking
 
 
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_6_0(
-    filled_cluster: ClusterFactory,
-):
-    _, expected = filled_cluster(V6, V6)
-    assert [result for result in expected[-len(read_story(V6)) :] if result.code] == []
-    assert any('"repair"' in result.stdout for result in expected[-len(read_story(V6)) :])
-
-
-@pytest.mark.long
-def test_compatibility_test_commands_succeed_on_release_0_7_0_unless_meant_to_fail(
-    filled_cluster: ClusterFactory,
-):
-    _, expected = filled_cluster(V7, V7)
-    refused = [result for result in expected[-len(read_story(V7)) :] if result.code]
-    assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused
-    assert "--yes" in refused[0].stderr
-
-
-def test_compatibility_test_commands_succeed_on_release_0_8_0(filled_cluster: ClusterFactory):
-    _, expected = filled_cluster(V8, V8)
-    assert [result for result in expected[-len(read_story(V8)) :] if result.code] == []
+def test_comparison_tolerates_a_changed_documentation_path_in_a_response():
+    before = {"advice": ["reserve 1 node; see docs/old.md"]}
+    assert not list(
+        find_regressions(before, {"advice": ["reserve 1 node; see docs/new.md#section"]})
+    )
+    assert list(find_regressions(before, {"advice": ["reserve 2 node; see docs/old.md"]}))
+    assert list(find_regressions(before, {"advice": ["reserve 1 node; see "]}))
 
 
 def _list_breaking_changes(expected: LineResult, actual: LineResult) -> list[str]:

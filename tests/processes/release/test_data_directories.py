@@ -1,4 +1,4 @@
-"""The current manager runs on the data directory of an earlier release without losing data."""
+"""The current manager runs on the data directory of the previous release without losing data."""
 
 import contextlib
 import sqlite3
@@ -6,47 +6,37 @@ import sqlite3
 import pytest
 
 from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
-from tests.harness.clusters.running import ManagerProcess, wait_until
-from tests.harness.release.comparison import find_regressions
-from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
-from tests.harness.release.releases import (
-    NEW,
-    RELEASED,
-    V1,
-    Release,
-    ReleaseCluster,
-    list_releases_up_to,
-    switch_release,
+from tests.harness.clusters.running import ManagerProcess
+from tests.harness.release.comparison import find_layout_regressions, find_regressions
+from tests.harness.release.everything import (
+    VOLATILE_FIELDS,
+    collect_piped_output,
+    inspect_all_objects,
 )
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster, switch_release
 from tests.harness.release.third_party import CredentialServer
 from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
 
-@pytest.mark.parametrize("earlier", RELEASED, ids=str)
-def test_upgrade_keeps_all_data_of_sqlite_store(
-    filled_cluster: ClusterFactory, earlier: Release
-) -> None:
-    """After the upgrade, the test runs `strongroom upgrade finish`. If that changes the store's
-    data format, the earlier release must no longer be able to use the store.
+def test_upgrade_keeps_all_data_of_sqlite_store(filled_cluster: ClusterFactory) -> None:
+    """A single manager raises the store's format when it is unlocked. From then on, the previous
+    release must refuse the store, and leave it unchanged.
     """
-    site, _ = filled_cluster(earlier, earlier)
-    stories = list_releases_up_to(earlier)
+    site, _ = filled_cluster(PREVIOUS, PREVIOUS)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
-    # 0.1.0 gives it uid 65534, which no new service gets.
-    admin.ok("service", "create", "nobody", "--secret", "db-password")
-    before = inspect_all_objects(site, *stories)
+    before, piped = inspect_all_objects(site), collect_piped_output(admin)
     site.restart(manager, NEW)
-    assert (
-        list(find_regressions(before, inspect_all_objects(site, *stories), VOLATILE_FIELDS)) == []
-    )
+    raised = f".status.format is {NEW.store_format} and was {PREVIOUS.store_format}"
+    assert list(find_regressions(before, inspect_all_objects(site), VOLATILE_FIELDS)) == [raised]
+    admin.release = NEW
+    for query, text in collect_piped_output(admin).items():
+        assert list(find_layout_regressions(piped[query], text)) == [], query
     assert admin.json("audit", "verify")["whole"]
 
     admin.ok("secret", "rotate", "db-password", "-", stdin=b"after the upgrade")
     assert agent.read("web", "db-password") == b"after the upgrade"
-    assert agent.read("nobody", "db-password") == b"after the upgrade"
-    admin.ok("service", "update", "nobody", "--label-add", "tier=1")
     admin.ok("service", "create", "plain", "--secret", "db-password")
     assert agent.read("plain", "db-password") == b"after the upgrade"
     agent.stop()
@@ -55,67 +45,25 @@ def test_upgrade_keeps_all_data_of_sqlite_store(
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"both")
     assert agent.read("web", "db-password") == b"both"
 
-    if earlier.store_format < NEW.store_format:
-        _finish_and_shut_out(site, earlier)
-    else:
-        assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
-        site.restart(manager, earlier)
-        site.restart(manager, NEW)
+    _assert_previous_release_is_shut_out(site)
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"and on")
-    assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"and on"] * 2
-    if earlier is not V1:  # An urgent rotation also ends the overlap that the story began.
-        admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
-        assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
+    assert agent.read("web", "db-password") == b"and on"
+    # An urgent rotation also ends the overlap that the story began.
+    admin.ok("secret", "rotate", "hooked", "--generate", "--overlap", "0s", "--timeout", "90s")
+    assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
 
 
-def _finish_and_shut_out(site: ReleaseCluster, earlier: Release) -> None:
+def _assert_previous_release_is_shut_out(site: ReleaseCluster) -> None:
     admin, (manager,) = site.admin, site.cluster.managers
-    before = inspect_all_objects(site, earlier)
-    admin.release = NEW
-    assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
-    admin.release = earlier
-    changed = set(find_regressions(before, inspect_all_objects(site, earlier), VOLATILE_FIELDS))
-    assert changed <= {f".status.format is {NEW.store_format} and was {earlier.store_format}"}
-    admin.release = NEW
     manager.stop()
-    switch_release(manager, earlier)
+    switch_release(manager, PREVIOUS)
     manager.start()
     held = _load_records(manager)
-    assert site.unlock(manager, earlier).code != 0
+    assert site.unlock(manager, PREVIOUS).code != 0
     assert admin.run("secret", "ls").code == 5
     manager.stop()
     assert _load_records(manager) == held
     site.start(manager, NEW)
-
-
-@pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
-def test_downgrade_keeps_all_data_if_the_upgrade_was_not_finalised(
-    filled_cluster: ClusterFactory, earlier: Release
-) -> None:
-    """The data includes rotations in progress. If one release rotates a password and the manager
-    then switches to the other release, the old password must still be revoked when it is due.
-    """
-    site, _ = filled_cluster(NEW, earlier)
-    admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
-    party = CredentialServer(site.cluster.base)
-    in_overlap = {b"initial", agent.read("hooked", "hooked")}
-    before = inspect_all_objects(site, *list_releases_up_to(earlier))
-    site.restart(manager, earlier)
-    now = inspect_all_objects(site, *list_releases_up_to(earlier))
-    assert list(find_regressions(now, before, VOLATILE_FIELDS | {"audit query"})) == []
-    assert admin.json("audit", "verify")["whole"]
-
-    admin.ok(
-        "secret", "create", "brief", "-", "--generate", "password", "--rotate-every", "30d",
-        "--hook", "party", "--overlap", "5s", stdin=b"brief",
-    )  # fmt: skip
-    admin.ok("service", "create", "brief", "--secret", "brief")
-    for following in (NEW, earlier):
-        admin.ok("secret", "rotate", "brief", "--generate")
-        site.restart(manager, following)
-        wanted = in_overlap | {agent.read("brief", "brief")}
-        wait_until(lambda wanted=wanted: party.accepted() == wanted, "the old one is retired")
-    site.restart(manager, NEW)
 
 
 def _load_records(manager: ManagerProcess) -> list[tuple[object, ...]]:

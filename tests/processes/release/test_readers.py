@@ -1,8 +1,4 @@
-"""Programs that read secrets get the same values from a release's agent and from today's.
-
-Each program is written as that release's manual says, and first runs under that release's agent.
-0.1.0 has only files and the socket's own protocol; the socket speaks HTTP since 0.2.0.
-"""
+"""Programs that read secrets get the same values from the previous release's agent and today's."""
 
 import json
 import shutil
@@ -12,7 +8,7 @@ import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.components.node import PYTHON
-from tests.harness.release.releases import NEW, RELEASED, V1, V3, ReleaseCluster
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 from tests.harness.training.lab_place import REPOSITORY
 
 pytestmark = pytest.mark.needs_root
@@ -20,11 +16,10 @@ pytestmark = pytest.mark.needs_root
 SOCKET = "/run/strongroom/workload.sock"
 VALUES = {"db": "value-of-db", "api": "value-of-api"}
 EVERYWHERE = {"global": True}
-WITH_HTTP = [release for release in RELEASED if release is not V1]
 
 PRELUDE = f"""
 import http.client, json, os, socket, sys
-SOCKET, NAMES, HEADERS = {SOCKET!r}, {list(VALUES)!r}, json.loads(sys.argv[1])
+SOCKET, NAMES = {SOCKET!r}, {list(VALUES)!r}
 def connect():
     opened = socket.socket(socket.AF_UNIX)
     opened.settimeout(20)
@@ -47,7 +42,7 @@ def read(name):
 """
 TO_THE_END = r"""
 def read(name):
-    headers = {"Host": "localhost", "Accept-Encoding": "identity", **HEADERS}
+    headers = {"Host": "localhost", "Accept-Encoding": "identity"}
     lines = [f"GET /v1/secret/{name} HTTP/1.1", *map(": ".join, headers.items()), "", ""]
     return json.loads(read_to_end("\r\n".join(lines)).partition("\r\n\r\n")[2])["data"]["value"]
 """
@@ -55,13 +50,12 @@ HTTP_CLIENT = """
 client = http.client.HTTPConnection("localhost")
 client.connect = lambda: setattr(client, "sock", connect())
 def read(name):
-    client.request("GET", "/v1/secret/data/" + name, headers=HEADERS)
+    client.request("GET", "/v1/secret/data/" + name)
     return json.load(client.getresponse())["data"]["data"]["value"]
 """
 HVAC = """
 import hvac, requests_unixsocket
 session = requests_unixsocket.Session()
-session.headers.update(HEADERS)
 client = hvac.Client(url="http+unix://" + SOCKET.replace("/", "%2F"), session=session)
 def read(name):
     found = client.secrets.kv.v2.read_secret_version(name, raise_on_deleted_version=True)
@@ -91,11 +85,14 @@ EXPECTED = sorted([f"{name} {value}" for name, value in VALUES.items()] * ROUNDS
 
 
 class Nodes:
-    """A cluster with the current manager, and one agent for each release that a test uses."""
+    """A cluster with the current manager, and an agent of each release."""
 
     def __init__(self, site):
         self.site = site
-        self.agents = {NEW: site.cluster.add_agent(flags=("--keep-alive", "kept"))}
+        self.agents = {
+            release: site.add_agent(release, name, "--keep-alive", "kept")
+            for release, name in ((PREVIOUS, "n1"), (NEW, "n2"))
+        }
         for name, value in VALUES.items():
             site.cluster.create_secret(name, value.encode())
         site.cluster.create_service("web", 23_301, *VALUES, **EVERYWHERE)
@@ -106,8 +103,6 @@ class Nodes:
 
         Return the lines that the command printed.
         """
-        if release not in self.agents:
-            self.agents[release] = self.site.add_agent(release, f"n{len(self.agents) + 1}")
         agent = self.agents[release]
         path = agent.run_dir / "workload" / service / "workload.sock"
         wait_until(path.exists, "the service has its socket")
@@ -119,13 +114,13 @@ class Nodes:
         assert done.returncode == 0, (release.name, done.stderr)
         return done.stdout.splitlines()
 
-    def check(self, release, program, headers=(), service="web"):
+    def check(self, program, service="web"):
         """Assert that the Python source `program` can read every test secret from an agent.
 
-        The program runs twice: with the agent of `release`, and with the current agent.
+        The program runs twice: with the agent of the previous release, and with the current agent.
         """
-        command = (PYTHON, "-I", "-c", PRELUDE + program, json.dumps(dict(headers)))
-        for agent in (release, NEW):
+        command = (PYTHON, "-I", "-c", PRELUDE + program)
+        for agent in (PREVIOUS, NEW):
             assert sorted(self.run(agent, *command, service=service)) == EXPECTED, agent.name
 
 
@@ -149,46 +144,30 @@ def hvac(nodes):
     return f"sys.path.insert(0, {str(copy)!r})\n{HVAC}"
 
 
-def get_closing_headers(release):
-    """Return the HTTP headers needed to make the agent of `release` close after each response.
-
-    Clients that fork or read until EOF depend on the connection being closed.
-    """
-    return {"Connection": "close"} if release is V3 else {}
-
-
-@pytest.mark.parametrize("release", RELEASED, ids=str)
 @pytest.mark.parametrize("reader", [FILES, OWN_PROTOCOL], ids=["files", "socket"])
-def test_forked_workers_read_secrets_from_files_and_raw_socket(nodes, release, reader):
-    nodes.check(release, reader + IN_FORKED_WORKERS)
+def test_forked_workers_read_secrets_from_files_and_raw_socket(nodes, reader):
+    nodes.check(reader + IN_FORKED_WORKERS)
 
 
-@pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_forked_workers_can_read_secrets_through_a_shared_http_client(nodes, release):
-    nodes.check(release, HTTP_CLIENT + IN_FORKED_WORKERS, get_closing_headers(release))
+def test_forked_workers_can_read_secrets_through_a_shared_http_client(nodes):
+    nodes.check(HTTP_CLIENT + IN_FORKED_WORKERS)
 
 
-@pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_http_client_that_reads_until_eof_gets_its_secrets_from_the_agent(nodes, release):
-    nodes.check(release, TO_THE_END + IN_ONE_PROCESS, get_closing_headers(release))
+def test_http_client_that_reads_until_eof_gets_its_secrets_from_the_agent(nodes):
+    nodes.check(TO_THE_END + IN_ONE_PROCESS)
 
 
-@pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_hvac_vault_client_reads_secrets_in_one_process_and_in_forked_workers(nodes, hvac, release):
-    nodes.check(release, hvac + IN_ONE_PROCESS)
-    nodes.check(release, hvac + IN_FORKED_WORKERS, get_closing_headers(release))
+def test_hvac_vault_client_reads_secrets_in_one_process_and_in_forked_workers(nodes, hvac):
+    nodes.check(hvac + IN_ONE_PROCESS)
+    nodes.check(hvac + IN_FORKED_WORKERS)
 
 
-@pytest.mark.parametrize("release", WITH_HTTP, ids=str)
-def test_curl_reads_two_secrets_in_one_command(nodes, release):
+def test_curl_reads_two_secrets_in_one_command(nodes):
     urls = [f"http://localhost/v1/secret/data/{name}" for name in VALUES]
-    for agent in (release, NEW):
+    for agent in (PREVIOUS, NEW):
         bodies = nodes.run(agent, "curl", "-qfsS", "--unix-socket", SOCKET, "-w", r"\n", *urls)
         assert [json.loads(body)["data"]["data"]["value"] for body in bodies] == [*VALUES.values()]
 
 
-@pytest.mark.parametrize("release", [V3], ids=str)
-def test_http_client_can_read_all_secrets_over_one_connection_if_keep_alive_is_enabled(
-    nodes, release
-):
-    nodes.check(release, HTTP_CLIENT + NO_RECONNECTING + IN_ONE_PROCESS, service="kept")
+def test_http_client_can_read_all_secrets_over_one_connection_if_keep_alive_is_enabled(nodes):
+    nodes.check(HTTP_CLIENT + NO_RECONNECTING + IN_ONE_PROCESS, service="kept")

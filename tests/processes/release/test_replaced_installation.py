@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 
 pytestmark = pytest.mark.needs_root
 
@@ -25,17 +25,16 @@ def is_sleeping(process):
 
 
 def test_exec_command_survives_a_package_upgrade_while_it_waits_for_the_agent(tmp_path):
-    release = RELEASED[-1]
     package, output = tmp_path / "strongroom", tmp_path / "output"
-    package.symlink_to(release.source / "strongroom")
+    package.symlink_to(PREVIOUS.source / "strongroom")
     with empty_cluster("sqlite") as cluster, output.open("wb") as output_file:
-        site = ReleaseCluster.initialise(cluster, release, release)
-        node = site.add_agent(release)
+        site = ReleaseCluster.initialise(cluster, PREVIOUS, PREVIOUS)
+        node = site.add_agent(PREVIOUS)
         site.admin.ok("secret", "create", "db", "-", stdin=b"old ")
         site.admin.ok("service", "create", "web", "--secret", "db", "--uid", "23301")
         node.stop()
         command = [
-            release.program("python"), "-I", "-c", START_AGENT_COMMAND, tmp_path,
+            PREVIOUS.program("python"), "-I", "-c", START_AGENT_COMMAND, tmp_path,
             "exec", "--service", "web", "--run-dir", node.run_dir, "--restart-on-change",
             "--timeout", "120s", "--", "/bin/sh", "-c", "cat /run/secrets/db; exec sleep 600",
         ]  # fmt: skip

@@ -1,15 +1,12 @@
-"""`service update` lists and previews its changes with a manager of any release."""
-
-import pytest
+"""`service update` lists and previews its changes with a manager of the previous release."""
 
 from tests.harness.clusters.running import empty_cluster
-from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 
 
-@pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_service_update_can_be_previewed_and_rolled_back_with_a_manager_of_any_release(release):
+def test_service_update_can_be_previewed_and_rolled_back_with_a_manager_of_the_previous_release():
     with empty_cluster() as cluster:
-        admin = ReleaseCluster.initialise(cluster, release, NEW).admin
+        admin = ReleaseCluster.initialise(cluster, PREVIOUS, NEW).admin
         admin.ok("secret", "create", "db", "-", stdin=b"one")
         admin.ok("service", "create", "web", "--secret=db", "--label=a=b", "--global", "--detach")
         before = admin.json("service", "inspect", "web")

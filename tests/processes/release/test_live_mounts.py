@@ -1,16 +1,11 @@
-"""Programs keep running while their agent is upgraded and downgraded.
+"""Programs keep running while their agent is upgraded and downgraded."""
 
-The agent of 0.5.0 made each file a symbolic link; later agents make hard links.
-"""
-
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.documentation.how_to_pages import read_page_commands
-from tests.harness.release.releases import NEW, V5, V6, V7, V8, ReleaseCluster, switch_release
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster, switch_release
 
 pytestmark = pytest.mark.needs_root
 
@@ -39,24 +34,10 @@ def start_reader(stack, node, service, *flags):
     return reader
 
 
-def convert_files(node):
-    """Convert the secret files on `node` for an older agent, with the command from the manual.
-
-    That command affects every Strongroom mount that it sees, so it runs in a mount namespace
-    without the mounts of other nodes.
-    """
-    commands = read_page_commands("upgrade#prepare-agents-for-060-or-earlier")
-    (command,) = [line for line in commands if "/proc/mounts" in line]
-    others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
-    script = f"{others} | xargs -r umount -l; {command}"
-    subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
-
-
-@pytest.mark.parametrize("earlier", [V5, V6, V7, V8], ids=str)
-def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
+def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs():
     with empty_cluster() as cluster, ExitStack() as stack:
         site = ReleaseCluster.initialise(cluster, NEW, NEW)
-        node, admin = site.add_agent(earlier), site.admin
+        node, admin = site.add_agent(PREVIOUS), site.admin
         cluster.create_secret("db", b"1")
         cluster.create_secret("key", b"same")
         files = ("--secret", "db", "--secret", "key")
@@ -100,9 +81,7 @@ def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
         assert remembered.read_text() == "2"
 
         node.stop()
-        if earlier is V5:
-            convert_files(node)
-        start_agent(earlier)
+        start_agent(PREVIOUS)
         rotate("3", 2)
         assert signalled.running, signalled.text()
         assert "Traceback" not in restarted.text()
