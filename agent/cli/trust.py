@@ -87,8 +87,8 @@ def run(arguments: argparse.Namespace) -> int:
         return fail(f"{error.filename or data.path}: {error.strerror}")
     if outcome is None:
         return fail(
-            f"node {identity.name} has a new key, but its running agent did not take it (is it of "
-            "an earlier release?); restart the agent"
+            f"node {identity.name} has a new key, but its running agent did not take it; "
+            "restart the agent"
         )
     note(f"node {identity.name} has a new key; {outcome}")
     return print_result(f"{identity.id.subject}\n")
