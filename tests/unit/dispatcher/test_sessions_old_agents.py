@@ -54,6 +54,7 @@ async def test_agent_that_is_too_old_gets_no_secret(lab, monkeypatch, capabiliti
     monkeypatch.setattr(AgentSession, "_require_supported", accept_any)
     async with connect(lab, node_id, capabilities) as agent:
         await agent.link.next(wire.Values)
+    assert lab.receipt(node_id, "db") is not None
 
 
 async def test_agent_of_0_4_0_is_served_and_told_what_it_needs_for_its_reports(lab):
