@@ -363,10 +363,10 @@ class SealedStore:
         AlreadyExists and StaleVersion carry the `revision` that the view must reach to show the
         conflicting change.
         """
-        if not (write.steps or write.audit or write.shares):
+        if not (write.steps or write.audit or write.shared_audit):
             return self.view.revision
         # A decision about a damaged record may rest on an outdated state of it.
-        for step in write.all_steps:
+        for step in write.steps:
             self.view.check_record(*_kind_and_id_of(step))
         if write.keyring is not None:
             return await self.replace_keyring(write.keyring, write=write)

@@ -18,9 +18,7 @@ with StaleVersion.
 The classes here only hold data. The module `batch` turns them into an engine transaction.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain
 
 import msgspec
 
@@ -67,18 +65,6 @@ Step = Create | Replace | Remove | Require | RequireAbsent
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
-    """One request's part of a combined `Write`: the request's steps and its audit entry.
-
-    For example, a single write can store the receipts for many deliveries. Each delivery then has
-    its own share, and so its own entry in the audit log.
-    """
-
-    steps: tuple[Step, ...]
-    audit: AuditEntry
-
-
-@dataclass(frozen=True, slots=True)
 class Write:
     """Steps that are applied together or not at all, with their entries for the audit log."""
 
@@ -94,15 +80,10 @@ class Write:
 
     They come from `Leadership.guard`.
     """
-    shares: tuple[Share, ...] = ()
-    """The parts of a write that combines several requests: one `Share` per request.
+    shared_audit: tuple[AuditEntry, ...] = ()
+    """The audit entries of a write that combines several requests, such as many deliveries.
 
-    They are applied in addition to `steps` and `audit`.
+    The changed records belong to all of these requests, so none of the entries lists them.
     """
     keyring: Keyring | None = None
     """A new keyring to store with this write. It must be derived from the current keyring."""
-
-    @property
-    def all_steps(self) -> Iterator[Step]:
-        """The steps in `steps`, followed by the steps of each item in `shares`."""
-        return chain(self.steps, *(share.steps for share in self.shares))

@@ -57,7 +57,6 @@ from strongroom.cluster.store.steps import (
     Replace,
     Require,
     RequireAbsent,
-    Share,
     Write,
 )
 from strongroom.cluster.store.view import RecordChange, Stored, View
@@ -580,10 +579,7 @@ async def test_transaction_without_changes_is_committed_only_if_it_has_an_audit_
     entry = AuditEntry(at=0.0, caller="ada", action="node.list", resource="node", allowed=True)
     audited = await store.commit(Write(audit=(entry,)))
     assert audited > before
-    assert (
-        await store.commit(Write(shares=(Share((Create(build_node_record("n1")),), entry),)))
-        > audited
-    )
+    assert await store.commit(Write(shared_audit=(entry,))) > audited
 
 
 async def test_writes_and_read_barriers_fail_immediately_without_a_quorum(store: SealedStore):
