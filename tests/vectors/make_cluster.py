@@ -36,8 +36,8 @@ from tests.vectors.stores import count_records, open_stopped_store, read_values
 PEER_ADDRESS = "127.0.0.1:2390"
 """etcd stores this address, so it is outside the range from which tests take their ports."""
 PARTS = (
-    "expected.json", "admin/strongroom", "admin/*.key", "admin/*.checkpoint", "admin/*.backup",
-    "accepted", "shop", "n1/data", "m1/data",
+    "expected.json", "admin/strongroom", "admin/*.key", "admin/*.checkpoint",
+    "accepted", "n1/data", "m1/data",
 )  # fmt: skip
 
 

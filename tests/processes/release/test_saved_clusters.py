@@ -48,7 +48,8 @@ def test_manager_and_agent_go_straight_from_the_data_of_an_earlier_release(saved
                 assert name in CERTIFICATE_FILES or found.hex() == content, (service, name)
 
         admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"upgraded")
-        assert [agent.read(name, "db-password") for name in ("web", "nobody")] == [b"upgraded"] * 2
+        users = [name for name, files in site.expected["files"].items() if "db-password" in files]
+        assert {agent.read(name, "db-password") for name in users} == {b"upgraded"}
         manager.kill()
         manager.start()
         manager.unlock(saved.unlock_key)

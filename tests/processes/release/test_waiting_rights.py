@@ -37,8 +37,12 @@ def try_rights(admin: ReleaseShell) -> set[bool]:
 )
 def test_rights_that_waited_under_an_earlier_release_give_access_only_once_admitted(saved):
     with resume_cluster(saved) as site:
-        admin = site.admin
-        admin.ok("key", "rotate")  # writes every record again
+        admin, (manager,) = site.admin, site.cluster.managers
+        admin.ok("key", "rotate", "--root")  # writes every record and the seal file again
+        manager.stop()
+        manager.start()
+        admin.refused(3, "unlock", "--key-file=bob.key", f"--admin-socket={manager.admin_socket}")
+        manager.unlock(saved.unlock_key)
         waiting = [right["id"] for right in admin.json("backup", "rights", "ls")]
         assert waiting == [right["id"] for right in site.expected["output"]["backup rights ls"]]
         assert try_rights(admin) == {False}
