@@ -25,7 +25,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api import health as health_api
 from strongroom.cluster.protocol.api.managers import EngineMembers, LearnerRequest, PromotedManager
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import FIRST_FORMAT, NEWEST_FORMAT
 
 Health = Callable[[], tuple[bool, str]]
 """Returns whether the manager is ready, and if not, why."""

@@ -43,7 +43,7 @@ def routes(edge: Edge, services: Services) -> Router:
         name: str,
         *,
         body: api.ServiceUpdate,
-        skip_same: bool = False,  # noqa: ARG001  # only managers of 0.9.0 need it
+        skip_same: bool | None = None,  # noqa: ARG001  # only managers of 0.9.0 need it
     ) -> Result[api.ServiceChanged]:
         return await services.update(context, name, body.spec, body.expected_spec_number)
 

@@ -7,7 +7,7 @@ with those. One that does not must find out before it changes anything.
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.protocol.api.status import read_status
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 
 
 def require_upgraded_managers(connection: Connection) -> None:

@@ -8,7 +8,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strongroom.cluster.control.rules.placement.placement import Changes, place, shortage_reason
+from strongroom.cluster.control.rules.placement.placement import Changes, place
+from strongroom.cluster.control.rules.placement.shortages import shortage_reason
 from strongroom.cluster.control.rules.services.constraints import parse_constraint
 from strongroom.cluster.protocol.ids import ManagerId, NodeId, ServiceId
 from strongroom.cluster.store.records.members import (

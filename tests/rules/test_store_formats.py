@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import FIRST_FORMAT, NEWEST_FORMAT
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.codec import RECORD_TYPES
 from tests.harness.documentation.declared_fields import list_fields

@@ -48,8 +48,8 @@ from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.api.enrolment import ManagerEnrolment, ManagerJoinRequest
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.seal.aead import hpke_seal
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState, RootKeyStep
 from strongroom.cluster.store.records.kinds import Kind

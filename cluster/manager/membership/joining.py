@@ -41,9 +41,9 @@ from strongroom.cluster.protocol.fallback_addresses import guess_api_address
 from strongroom.cluster.protocol.https_client import request as send_request
 from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.seal import unlock
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 
 _ADMITTED_BEFORE: Final = (
     "the token is refused, but this manager was admitted before: run `strongroom unlock`. If its "

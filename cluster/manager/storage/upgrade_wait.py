@@ -24,7 +24,7 @@ from strongroom.cluster.manager.storage.upgrading import upgrade_store
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import StaleVersion, StorageFull, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore

@@ -256,7 +256,9 @@ def inspect_service(name: str) -> Service:
 
 
 @operation("PUT", "/v1/services/{name}")
-def update_service(name: str, *, body: ServiceUpdate, skip_same: bool = False) -> ServiceChanged:
+def update_service(
+    name: str, *, body: ServiceUpdate, skip_same: bool | None = None
+) -> ServiceChanged:
     """Replace a service's spec.
 
     The replaced spec is stored for a rollback. If the new spec equals the current spec, apart from

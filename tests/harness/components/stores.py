@@ -20,7 +20,8 @@ from strongroom.cluster.engine.interface import (
 from strongroom.cluster.engine.sqlite import SqliteEngine
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring, new_keyring
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import Keyring, new_keyring
 from strongroom.cluster.store.key_epochs import bootstrap_store
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Kind, Record

@@ -32,8 +32,9 @@ from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.identity import SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.seal.envelope import open_record
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import SealFileContents, UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records import codec as records

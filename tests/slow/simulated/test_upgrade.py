@@ -11,7 +11,7 @@ from strongroom.cluster.manager.duties import DUTY_TTL_S
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api import secrets
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.components.old_records import lower_format

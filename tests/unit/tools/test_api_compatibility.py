@@ -10,6 +10,8 @@ from strongroom.cluster.api.openapi import openapi_document
 from tools.api_compatibility import breaking_changes
 
 RELEASED = Path(__file__).parents[2] / "harness/release/openapi.json"
+UPGRADE_STEPS = ["PUT /v1/services/{name}: the default of parameter.skip_same changed"]
+"""The intended changes since the last release. The changelog has an upgrade step for each."""
 GONE = object()
 STRING = {"type": "string"}
 CREATE = ("paths", "/v1/tokens", "post")
@@ -33,8 +35,8 @@ def change_document(place: tuple[str | int, ...], change: Any) -> dict[str, Any]
     return document
 
 
-def test_api_has_no_breaking_change_since_the_last_release() -> None:
-    assert breaking_changes(json.loads(RELEASED.read_text()), openapi_document()) == []
+def test_api_has_no_unintended_breaking_change_since_the_last_release() -> None:
+    assert breaking_changes(json.loads(RELEASED.read_text()), openapi_document()) == UPGRADE_STEPS
 
 
 @pytest.mark.parametrize(

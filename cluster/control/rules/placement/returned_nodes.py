@@ -25,7 +25,7 @@ from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.control.rules.findings import ASK_AN_ADMIN, about, fix, weak
 from strongroom.cluster.control.rules.placement import task_history
-from strongroom.cluster.control.rules.placement.placement import SHORT_NAMED
+from strongroom.cluster.control.rules.placement.shortages import SHORT_NAMED
 from strongroom.cluster.control.rules.recovery.restored import is_inherited
 from strongroom.cluster.control.rules.services.constraints import parse_constraint, unfit
 from strongroom.cluster.protocol.api.status import Finding

@@ -7,7 +7,7 @@ is not always allowed to see the services that use it.
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.control.rules.placement.placement import shortage_reason
+from strongroom.cluster.control.rules.placement.shortages import shortage_reason
 from strongroom.cluster.control.rules.recovery.restored import list_retained
 from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up

@@ -17,7 +17,7 @@ from strongroom.cluster.control.operations.nodes import node_response
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
-from strongroom.cluster.control.rules.placement.placement import short_of_tasks
+from strongroom.cluster.control.rules.placement.shortages import short_of_tasks
 from strongroom.cluster.control.rules.rotations import reports
 from strongroom.cluster.control.rules.rotations.retention import expiring
 from strongroom.cluster.control.rules.services import verdicts

@@ -15,7 +15,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.delivery.receipts import EVICTED, node_state
-from strongroom.cluster.control.rules.placement.placement import short_of_tasks
+from strongroom.cluster.control.rules.placement.shortages import short_of_tasks
 from strongroom.cluster.control.rules.secrets.references import holding_services
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.features.ui.manager.not_given import find_given, find_not_given

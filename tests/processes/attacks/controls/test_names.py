@@ -63,7 +63,7 @@ async def test_other_team_cannot_reuse_name_of_removed_service(
 
 
 @pytest.mark.control(
-    "T-67", without="cluster/control/rules/placement/placement.py::shortage_reason"
+    "T-67", without="cluster/control/rules/placement/shortages.py::shortage_reason"
 )
 async def test_service_inspect_does_little_work_for_unrelated_services(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch

@@ -44,8 +44,9 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.seal.envelope import open_record
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring

@@ -16,7 +16,8 @@ from strongroom.cluster.manager.recovery import suspending
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OpenFailed, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT, Keyring
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
 from tests.harness.components.old_records import lower_format, park_rights

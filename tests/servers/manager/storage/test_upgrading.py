@@ -17,7 +17,7 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.storage.engine_start import Engines, start_engine, wait_for_engine
 from strongroom.cluster.protocol.api.admin import UnlockRequest
 from strongroom.cluster.protocol.errors import StorageFull
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.members import Level, TeamRecord
 from strongroom.cluster.store.start_check import summarize_chains
