@@ -189,7 +189,7 @@ ServiceSpec = TypedDict(
         "global": bool,
         "uid": int,
         "gid": int,
-        "account": NotRequired[str],  # a manager of 0.9.0 omits it if it is empty
+        "account": NotRequired[str],
         "labels": dict[str, str],
         "on_change": OnChange | None,
         "update": UpdatePolicy,
