@@ -57,6 +57,8 @@ def find_regressions(
                 yield from find_regressions(
                     value[: len(now[key]) or 1], now[key], free, f"{at}.{key}"
                 )
+            elif key == "waiting" and isinstance(value, str):  # a sentence; elsewhere it is a list
+                yield from find_regressions(bool(value), bool(now[key]), free, f"{at}.{key}")
             elif key not in free:
                 yield from find_regressions(value, now[key], free, f"{at}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
