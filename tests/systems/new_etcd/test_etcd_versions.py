@@ -52,10 +52,12 @@ def test_cluster_of_previous_release_on_etcd_3_6_upgrades_without_loss(
         site.join_manager(PREVIOUS)
         before = inspect_all_objects(site)
         for manager in cluster.managers:
-            site.restart(manager, NEW)
+            manager.stop()
+            site.start(manager, NEW)
         wait_until(
             lambda: all(each.state() == "serving" for each in cluster.managers), "all serve again"
         )
+        wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
         assert site.admin.json("status")["engine"]["version"].startswith("3.6.")
         changed = list(find_regressions(before, inspect_all_objects(site), VOLATILE_FIELDS))
         assert changed == [f".status.format is {NEW.store_format} and was {PREVIOUS.store_format}"]
