@@ -6,7 +6,7 @@ Those on etcd need a server, so `tests/processes/release/test_saved_clusters.py`
 import pytest
 
 from strongroom.cluster.control.rules.rights import waiting_rights
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.vectors.saved_clusters import list_clusters, load_cluster
 from tests.vectors.stores import (
     assert_intact,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.vectors.agent_dirs import AGENT_DIRS
 from tests.vectors.data_dirs import HERE, LATER_S, VERSIONS, load_known_contents, unpack_data_dir
 from tests.vectors.saved_clusters import list_clusters

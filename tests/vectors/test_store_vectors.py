@@ -14,7 +14,7 @@ from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey, open_root_key
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from strongroom.cluster.store.audit_chain import AUDIT_KIND
 from strongroom.cluster.store.audit_export import ExportReader
 from strongroom.cluster.store.records.audit import AuditChange

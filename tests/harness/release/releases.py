@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,

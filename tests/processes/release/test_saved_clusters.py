@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import PROSE_FIELDS, find_regressions

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.clusters.running import wait_until
 from tests.harness.containers.example import EXAMPLE, LAB, run_on_host, run_successfully
 from tests.harness.containers.machine import DockerHost

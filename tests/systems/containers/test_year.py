@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 
 from strongroom import __version__
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.containers.example import (
     CLUSTER,
     HERE,

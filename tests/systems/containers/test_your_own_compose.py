@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.containers import tutorial
 from tests.harness.containers.example import (
     CLUSTER,

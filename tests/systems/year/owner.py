@@ -206,3 +206,22 @@ def new_owner(days_ago=0):
         except Exception:
             owner.print_logs()
             raise
+
+
+def growth_to_three_managers(owner, commit=None):
+    m1 = owner.desk
+    m1.ok("strongroom backup create last.backup")
+    *on_m1, join = (
+        command.replace("10.0.0.1", m1.address)
+        for command in read_page_commands("grow#two-more-managers")
+        if "strongroom" in command
+    )
+    for command in on_m1:
+        owner.type(m1, command)
+    for number in (2, 3):
+        machine = owner.add_machine(f"m{number}", f"10.0.0.{number}", commit)
+        owner.copy(m1, machine, f"m{number}.token")
+        owner.copy_unlock_key(machine)
+        owner.type(machine, owner.name_key_file(join.replace("m2", machine.name)))
+        owner.install_hook(machine)
+    assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]

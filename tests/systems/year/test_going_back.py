@@ -7,12 +7,11 @@ import json
 import pytest
 
 from strongroom import __version__
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.release.history import PREVIOUS_VERSION
-from tests.systems.year.owner import FIRST_SETUP, new_owner
+from tests.systems.year.owner import FIRST_SETUP, growth_to_three_managers, new_owner
 from tests.systems.year.packages import PREVIOUS_COMMIT
-from tests.systems.year.test_year import growth_to_three_managers
 
 pytestmark = pytest.mark.needs_root
 

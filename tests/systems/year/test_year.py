@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from strongroom import __version__
-from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, SETUP, read_page_commands
 from tests.harness.documentation.pages import read_section
 from tests.harness.release.history import PREVIOUS_VERSION
 from tests.systems.year import packages
 from tests.systems.year.application import Application
-from tests.systems.year.owner import FIRST_SETUP, SECRETS, new_owner
+from tests.systems.year.owner import FIRST_SETUP, SECRETS, growth_to_three_managers, new_owner
 
 pytestmark = pytest.mark.needs_root
 
@@ -133,25 +133,6 @@ def a_new_python(owner):
     for command in read_page_commands(owner.find_advice(m1, "strongroom status", PAGE)):
         owner.type(m1, f"cd clone && {command}")
     owner.judge_from_recovery(m1)
-
-
-def growth_to_three_managers(owner, commit=None):
-    m1 = owner.desk
-    m1.ok("strongroom backup create last.backup")
-    *on_m1, join = (
-        command.replace("10.0.0.1", m1.address)
-        for command in read_page_commands("grow#two-more-managers")
-        if "strongroom" in command
-    )
-    for command in on_m1:
-        owner.type(m1, command)
-    for number in (2, 3):
-        machine = owner.add_machine(f"m{number}", f"10.0.0.{number}", commit)
-        owner.copy(m1, machine, f"m{number}.token")
-        owner.copy_unlock_key(machine)
-        owner.type(machine, owner.name_key_file(join.replace("m2", machine.name)))
-        owner.install_hook(machine)
-    assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]
 
 
 def three_new_addresses(owner):
