@@ -12,12 +12,13 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.backup.export_copies import ExportCopies
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.manager.cancellation import finish_if_cancelled
 from strongroom.cluster.manager.recovery.quorum_recovery import RecoveryDirectory, inspect_loss
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.manager.storage.pausing import PausableManager
@@ -27,8 +28,6 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.sealed_store import SealedStore
-
-T = TypeVar("T")
 
 QUEUED_PARTS: Final = 4
 
@@ -78,7 +77,7 @@ class BackupWhileWaiting:
             await self._require_waiting()
             await asyncio.to_thread(place.require_space, "the backup", 1)
             stack.push_async_callback(asyncio.to_thread, place.clean_up)
-            contents, seal_key = await _finish_if_cancelled(self._copy_member(place))
+            contents, seal_key = await finish_if_cancelled(self._copy_member(place))
             store = await self._open_copy(place, contents, stack)
             requests = Requests(store, life.clock, Refusals(life.clock))
             exports = ExportCopies(
@@ -163,12 +162,3 @@ class BackupWhileWaiting:
 
 def _refuse_connection() -> NoReturn:
     raise NoQuorum
-
-
-async def _finish_if_cancelled(work: Awaitable[T]) -> T:
-    task = asyncio.ensure_future(work)
-    try:
-        return await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.wait({task})
-        raise
