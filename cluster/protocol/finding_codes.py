@@ -18,6 +18,7 @@ class Code(StrEnum):
     DATA_DAMAGED = auto()
     WORK_SUSPENDED = auto()
     MANAGER_DOWN = auto()
+    MANAGER_TOO_OLD = auto()
     MANAGER_MOVED = auto()
     MANAGER_BEING_REMOVED = auto()
     TOO_FEW_MANAGERS = auto()

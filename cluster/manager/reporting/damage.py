@@ -15,7 +15,11 @@ from typing import Final
 
 import structlog
 
-from strongroom.cluster.control.operations.upgrade import campaigning_managers, live_managers
+from strongroom.cluster.control.operations.upgrade import (
+    campaigning_managers,
+    live_managers,
+    outdated_managers,
+)
 from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.engine.interface import Engine
@@ -111,7 +115,8 @@ def damage_findings(
     if suspended := sorted(view.suspensions.reasons):
         problem = f"work that needs damaged data is suspended: {', '.join(suspended)}"
         yield unhealthy(Code.WORK_SUSPENDED, problem, about("cluster"), step=f"see {PAGE}")
-    others = damaged_managers(holders) - {own_id}
+    # An outdated manager takes the newer format for damage. It has a finding of its own.
+    others = damaged_managers(holders) - outdated_managers(holders) - {own_id}
     if others:
         known = {stored.record.id: stored.record.name for stored in view.managers.intact()}
         listed = ", ".join(sorted(known.get(manager_id, manager_id) for manager_id in others))

@@ -149,6 +149,7 @@ def test_first_upgraded_manager_waits_while_the_older_ones_serve_its_agent_and_c
     upgrade.switch_agent(1, NEW)
     upgrade.assert_delivers("first", PREVIOUS.store_format)
     assert "earlier release" in upgrade.site.admin.refused(1, "upgrade", "finish")
+    assert "only vote" in upgrade.site.admin.run("status").stderr
 
 
 def test_first_machine_can_go_back_and_be_upgraded_again(upgrade: Upgrade) -> None:
@@ -167,6 +168,16 @@ def test_last_older_manager_serves_alone_with_the_votes_of_two_that_wait(upgrade
     assert "of m3; the next manager may be upgraded" in upgrade.read_local_status(2)
     upgrade.switch_agent(2, NEW)
     upgrade.assert_delivers("second", PREVIOUS.store_format)
+
+
+def test_older_manager_replaces_keys_together_with_those_that_wait(upgrade: Upgrade) -> None:
+    admin = upgrade.site.admin
+    admin.ok("key", "unlock", "rm", "bob")
+    admin.ok("key", "rotate", "--root")
+    for manager in upgrade.site.cluster.managers:
+        admin.refused(
+            3, "unlock", "--key-file", "bob.key", "--admin-socket", str(manager.admin_socket)
+        )
 
 
 def test_upgraded_managers_take_over_when_the_last_older_one_stops(upgrade: Upgrade) -> None:

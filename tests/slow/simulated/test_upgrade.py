@@ -6,12 +6,22 @@ An older manager is played by an etcd member that announces the previous format.
 
 import asyncio
 
+import pytest
+
+from strongroom.cluster.control.operations.keys import RootKey, UnlockKeys
 from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
+from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.duties import DUTY_TTL_S
+from strongroom.cluster.manager.reporting.damage import DAMAGED_PREFIX
 from strongroom.cluster.protocol.admin import State
-from strongroom.cluster.protocol.api import secrets
+from strongroom.cluster.protocol.api import secrets, status
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
 from strongroom.cluster.store.records.members import NodeState
 from tests.harness.components.old_records import lower_format
@@ -68,8 +78,8 @@ class OlderCluster:
         await self.start_upgraded(name)
 
     async def read_status(self, name: str) -> tuple[str, str]:
-        status = await self.cluster.managers[name].status()
-        return status["state"], status["step"]
+        local = await self.cluster.managers[name].status()
+        return local["state"], local["step"]
 
 
 def test_format_is_raised_only_after_the_last_older_manager_has_stopped(seed: int) -> None:
@@ -162,6 +172,69 @@ def test_waiting_manager_without_a_quorum_does_not_invite_the_next_upgrade(seed:
     simulate(story, seed, agents=0)
 
 
+def test_waiting_manager_stays_waiting_while_another_one_is_upgraded(seed: int) -> None:
+    async def story(cluster: Cluster) -> None:
+        older = await OlderCluster.create(cluster, *MANAGERS)
+        await older.upgrade("m1")
+        await older.stop_older("m2")
+        for _ in range(20):
+            await asyncio.sleep(1)
+            assert cluster.managers["m1"].state is State.WAITING
+        assert "only 2 of 3" in (await older.read_status("m1"))[1]
+
+    simulate(story, seed, agents=0)
+
+
+async def pose_as_older(cluster: Cluster, *names: str) -> None:
+    """Let these managers announce the previous format, while they go on serving."""
+    for name in names:
+        manager_id = cluster.managers[name].serving().contents.manager_id
+        await cluster.engine(name).campaign(
+            ALIVE_PREFIX + manager_id, f"{manager_id} {PREVIOUS}", DUTY_TTL_S, take_over=True
+        )
+
+
+def test_waiting_manager_follows_changes_of_the_unlock_keys_and_the_root_key(seed: int) -> None:
+    async def story(cluster: Cluster) -> None:
+        serving = cluster.managers["m2"].serving()
+        await lower_format(serving.store, PREVIOUS)
+        await pose_as_older(cluster, "m2", "m3")
+        await cluster.restart("m1", after_s=0)
+        new, old_root_key = UnlockKey.generate(Entropy()), serving.store.root_key
+        keys = UnlockKeys(serving.cases.requests)
+        await keys.add(create_context(), "new", new.for_cluster())
+        await asyncio.sleep(10)
+        await keys.remove(create_context(), "first")
+        await RootKey(serving.cases.requests).rotate(create_context(), again=True)
+        await asyncio.sleep(60)
+        assert cluster.managers["m1"].state is State.WAITING
+        contents, _ = open_seal_file(cluster.managers["m1"].config.seal_file, new)
+        assert contents.root_key == serving.store.root_key != old_root_key
+        with pytest.raises(PermissionDenied):
+            await cluster.unlock("m1")  # with the first key
+
+    def create_context() -> RequestContext:
+        return RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
+
+    simulate(story, seed, agents=0)
+
+
+def test_status_names_an_older_manager_that_has_outlived_the_raise_and_reports_no_damage(
+    seed: int,
+) -> None:
+    async def story(cluster: Cluster) -> None:
+        await pose_as_older(cluster, "m3")
+        manager_id = cluster.managers["m3"].serving().contents.manager_id
+        await cluster.engine("m3").campaign(DAMAGED_PREFIX + manager_id, manager_id, DUTY_TTL_S)
+        shown = await cluster.send(status.read_status())
+        (problem,) = (each for each in shown["findings"] if each["level"] == "unhealthy")
+        assert problem["code"] == Code.MANAGER_TOO_OLD
+        assert "m3" in problem["why"]
+        assert [each["state"] == "ready" for each in shown["managers"]] == [True, True, False]
+
+    simulate(story, seed, agents=0)
+
+
 def test_node_that_died_with_its_managers_restart_is_marked_down_while_that_one_waits(
     seed: int,
 ) -> None:
@@ -172,16 +245,12 @@ def test_node_that_died_with_its_managers_restart_is_marked_down_while_that_one_
         other = next(name for name in MANAGERS if name != own)
         watcher = cluster.managers[other].serving()
         await lower_format(watcher.store, PREVIOUS)
-        for name in set(MANAGERS) - {own}:
-            manager_id = cluster.managers[name].serving().contents.manager_id
-            await cluster.engine(name).campaign(
-                ALIVE_PREFIX + manager_id, f"{manager_id} {PREVIOUS}", DUTY_TTL_S, take_over=True
-            )
+        await pose_as_older(cluster, *sorted(set(MANAGERS) - {own}))
         with cluster.isolated("n1"):
             await cluster.restart(own, after_s=0)
             await asyncio.sleep(60)
             assert cluster.managers[own].state is State.WAITING
-            (status,) = watcher.store.view.node_statuses.values()
-            assert status.record.state is NodeState.DOWN
+            (stored,) = watcher.store.view.node_statuses.values()
+            assert stored.record.state is NodeState.DOWN
 
     simulate(story, seed, agents=1)

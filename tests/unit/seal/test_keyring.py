@@ -135,7 +135,7 @@ def test_error_for_a_newer_store_format_says_which_release_to_run(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     blob = bytes([NEWEST_FORMAT + 1]) + keyring.wrap(ROOT_KEY, entropy)[1:]
-    with pytest.raises(OpenFailed, match="run the release that the other managers run"):
+    with pytest.raises(OpenFailed, match="install the newer release"):
         Keyring.unwrap(ROOT_KEY, blob)
 
 
