@@ -103,6 +103,9 @@ def change_secrets_and_rollouts(cluster: RunningCluster) -> None:
     cluster.ok("GET", "/v1/services/slow/logs")
     for action in ("pause", "resume", "rollback"):
         cluster.ok("POST", f"/v1/rollouts/{rollout}/{action}")
+    cluster.ok("POST", "/v1/services", {"name": "back", "replicas": 0})
+    cluster.ok("PUT", "/v1/services/back", {"spec": {"name": "back", "replicas": 0, "logs": True}})
+    cluster.ok("POST", "/v1/services/back/rollback")
     for kind in ("secrets", "configs"):
         version = index({"team": "red"})
         cluster.ok("POST", f"/{kind}/docker-admin/update?version={version}", {"Labels": {}})

@@ -56,14 +56,11 @@ def import_and_count(shell, content, *flags):
 
 
 def test_import_batches_requests_and_detects_changed_values(admin, red):
-    """The test counts the requests that `secret import` sends. Even a first import, which has
-    nothing to compare, sends one comparison request, to find out whether the cluster supports
-    comparisons.
-    """
+    """The test counts the requests that `secret import` sends."""
     content, label = build_env_file("A", VALUES), "--label=team=red"
-    first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
+    first = {"/v1/secrets": 1, "/v1/imports/secrets": 4}
     assert import_and_count(red, content, label) == ({"created": VALUES}, first)
-    second = {"/v1/secrets": 1, "/v1/imports/comparisons": 3}
+    second = {"/v1/secrets": 1, "/v1/imports/comparisons": 2}
     assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
     content = build_env_file("A", VALUES, A_7="other", A_70="value-71")
     assert import_and_count(red, content, "--rotate", "--dry-run") == (
@@ -77,7 +74,7 @@ def test_import_batches_requests_and_detects_changed_values(admin, red):
     assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
     by_another = import_and_count(admin, content, "--rotate", "--dry-run")
     assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
-    rotations = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/versions": 7}
+    rotations = {"/v1/secrets": 1, "/v1/imports/versions": 7}
     assert import_and_count(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
 
 
