@@ -287,10 +287,6 @@ class TargetState(StrEnum):
     """The task was removed during the rollout, or the change no longer affects the task."""
 
 
-FAILED_EARLIER: Final = 0
-"""A value of `RolloutTarget.before`, which is no version's number."""
-
-
 class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """A task that a rollout must update."""
 
@@ -302,20 +298,26 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     released_at: float | None = None
     """When the rollout allowed the task to get the change; None if it has not done so yet."""
     before: int | None = None
-    """The number of the old version, or old spec, that the task keeps until its turn.
-
-    If None, the default in the `RolloutRecord` applies (`before_version`, `before_spec_number`).
-
-    In a secret's rollout, it is also set while the task has yet to be seen working with the new
-    version. See `control.rules.rollouts.proofs`. Without an update policy, it is then
-    `FAILED_EARLIER` if the task was failing before its secret changed.
-    """
+    """Only in old records; `conversions.rollout_targets` moves it to the four fields below."""
     healthy_since: float | None = None
     """When the task became healthy after it got the change; None if it is not healthy.
 
     A rollout without an update policy ignores health, and reuses this field. It stores when it
     began to wait for the task's programs to pick up the new files.
     """
+    held_version: VersionNumber | None = None
+    """The version that the task keeps until its turn, unless that is `before_version`."""
+    held_spec: int | None = None
+    """The spec that the task keeps until its turn, unless that is `before_spec_number`."""
+    owes_proof: bool = False
+    """Whether the task has yet to be seen working with a new version; see `rollouts.proofs`."""
+    failed_earlier: bool = False
+    """Whether the task was failing before its secret changed, and has not worked since."""
+
+    @property
+    def held_number(self) -> int | None:
+        """`held_version` in a secret's rollout, and `held_spec` in a service's."""
+        return self.held_version or self.held_spec
 
 
 class EarlierSpec(msgspec.Struct, frozen=True):
@@ -373,6 +375,8 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     None means that each service's own timeout applies. The field is ignored if `policy` is set,
     because a policy includes a timeout.
     """
+    changes_files: bool | None = None
+    """Whether an update gives the tasks other files; None if that was not recorded."""
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):

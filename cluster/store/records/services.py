@@ -12,7 +12,7 @@ Rollouts and `service ps` compare the agent's report with the other two records.
 """
 
 from collections.abc import Iterable
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 
 import msgspec
 
@@ -168,6 +168,14 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """
 
 
+class SpecResult(IntEnum):
+    """How a service did with a spec. A greater value is a better spec to roll back to."""
+
+    FAILED = -1
+    UNKNOWN = 0
+    WORKED = 1
+
+
 class ServiceRecord(Record, frozen=True, kw_only=True):
     """A service; id is its ServiceId."""
 
@@ -180,6 +188,12 @@ class ServiceRecord(Record, frozen=True, kw_only=True):
     updated_at: float
     request_id: str = ""
     """The id of the request that set the current spec; empty if a manager set it automatically."""
+    previous_result: SpecResult = SpecResult.UNKNOWN
+    """How the service did with `previous_spec`. See `control.rules.rollouts.good_settings`."""
+    kept_spec_number: int | None = None
+    """The number of `previous_spec`, if the last update kept it in place of the replaced spec."""
+    is_restored: bool = False
+    """Whether a rollback has returned to the current spec from one that did worse."""
 
 
 class TaskState(StrEnum):

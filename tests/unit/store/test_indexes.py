@@ -75,7 +75,7 @@ def test_tasks_keep_the_old_secret_version_until_the_rollout_reaches_them() -> N
 
 
 def test_rollout_can_keep_different_tasks_on_different_old_versions() -> None:
-    targets = (RolloutTarget(SERVICE, ONE, before=3), RolloutTarget(SERVICE, TWO))
+    targets = (RolloutTarget(SERVICE, ONE, held_version=3), RolloutTarget(SERVICE, TWO))
     assert list_held_versions(build_rotation(targets=targets)) == [3, 1, 1]
 
 

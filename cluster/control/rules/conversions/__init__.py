@@ -4,7 +4,9 @@ Most old data need none, because a new field has a default. Where the default wo
 conversion rewrites the records before a manager serves from them (`manager.storage.upgrading`).
 
     every_conversion      the list, and what a conversion must guarantee; begin here
+    old_retention         secrets that kept only one earlier value
     parked_rights         rights that a restore suspended in store format 2
+    rollout_targets       the tasks of rollouts, in which one field had four meanings
     unlisted_revocations  pending revocations that formats 1 and 2 could not record
 
 Three gaps in old data are instead filled where the data are used, because that takes more than the

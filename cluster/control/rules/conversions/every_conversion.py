@@ -10,7 +10,12 @@ the work is done, its last change stores a marker, as in `unlisted_revocations`.
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from strongroom.cluster.control.rules.conversions import parked_rights, unlisted_revocations
+from strongroom.cluster.control.rules.conversions import (
+    old_retention,
+    parked_rights,
+    rollout_targets,
+    unlisted_revocations,
+)
 from strongroom.cluster.store.steps import Step
 from strongroom.cluster.store.view import View
 
@@ -30,5 +35,7 @@ class Conversion(NamedTuple):
 CONVERSIONS: Final = (
     Conversion("memberships that await admission are converted", parked_rights.find_teams),
     Conversion("keys that await admission are converted", parked_rights.find_keys),
+    Conversion("the tasks of rollouts are converted", rollout_targets.find_changes),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
+    Conversion("secrets that kept one earlier value keep ten", old_retention.find_changes),
 )

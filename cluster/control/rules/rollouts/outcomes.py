@@ -16,6 +16,7 @@ from strongroom.cluster.control.rules.rollouts import rollbacks
 from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.control.rules.secrets.version_uptake import has_failed_earlier, is_routine
+from strongroom.cluster.control.rules.services.specs import identify_files
 from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
@@ -29,7 +30,7 @@ from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceRecord,
-    ServiceSpec,
+    SpecResult,
     task_id,
 )
 from strongroom.cluster.store.view import View
@@ -74,19 +75,16 @@ def _changed_files(view: View, rollout: RolloutRecord, target: RolloutTarget) ->
         rollout.spec_number,
         rollout.back_spec_number,
     }:
+        if stored.record.kept_spec_number is not None:  # the replaced spec is gone
+            return bool(rollout.changes_files)
         before = stored.record.previous_spec
-        return before is not None and _identify_files(before) != _identify_files(stored.record.spec)
+        return before is not None and identify_files(before) != identify_files(stored.record.spec)
     status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
     mounted = status.record.mounted if status is not None else ()
     if rollout.secret_id is None:  # a later update has replaced the specs that could be compared
         return any(rollout.started_at <= file.since <= target.at for file in mounted)
     version = rollout.before_version if target.state is TargetState.BACK else rollout.version
     return any((file.secret_id, file.version) == (rollout.secret_id, version) for file in mounted)
-
-
-def _identify_files(spec: ServiceSpec) -> object:
-    files = {(file.target, file.secret_id, file.version, file.previous) for file in spec.references}
-    return files, spec.certificate
 
 
 def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
@@ -118,7 +116,7 @@ def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
 
 def _owes_proof(rollout: RolloutRecord, service_id: str) -> bool:
     own = (target for target in rollout.targets if target.service_id == service_id)
-    return any(target.before is not None for target in own)
+    return any(target.owes_proof for target in own)
 
 
 def _find_crashed_update(changes: list[RolloutRecord], service_id: str) -> RolloutRecord | None:
@@ -173,7 +171,7 @@ def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
     """Return whether undoing a change would bring back a value that was dropped for good reason.
 
     For a rotation, that is a version that may have leaked or was rolled back. For an update, it is
-    an exposed, revoked or retired version that the service no longer has.
+    an exposed, revoked or retired version that the service no longer has, or a spec that failed.
     """
     if secret := view.secrets.get_intact(rollout.secret_id or ""):
         old = versions.find(secret.record, rollout.before_version or 0)
@@ -185,6 +183,8 @@ def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
         return False
     if rollout.finished_at is None and rollout.before_spec_number is not None:
         before = rollbacks.spec_before(rollout)
+    elif stored.record.previous_result is SpecResult.FAILED:
+        return True
     present = {(file.secret_id, file.version) for file in stored.record.spec.references}
     return any(
         _is_unfit(view, file)
