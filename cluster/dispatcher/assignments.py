@@ -79,6 +79,7 @@ def with_health(
         health_detail=before.health_detail,
         health_at=before.health_at,
         on_change_error=before.on_change_error,
+        notice_codes=before.notice_codes,
     )
 
 

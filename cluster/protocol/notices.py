@@ -1,14 +1,17 @@
-"""Defines the notices that managers and commands need to recognise.
+"""Defines notices, and converts the sentences of earlier releases to codes.
 
 When a task's files change, its programs might not use the new files at once. The agent explains why
-in a short text, the *notice*. A notice can have several parts, separated by semicolons. Agents also
-send texts that are not defined here; those are meant only for display.
+in a *notice*: a list of codes, and a text with a sentence for each. Only the codes decide anything.
 
-The texts are sent over the network and stored, so they must never change. Source:
+Releases up to 0.9.0 sent and stored only the text, and their managers match it, so the sentences
+must not change. `read_notice` and `read_failure` are the only code that recognises them. Source:
 docs/design/internals.md#notifications.
 """
 
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
+
+from strongroom.cluster.protocol.task_states import Failure, NoticeCode
 
 COMMAND_RUNS: Final = "the on-change command has not ended yet"
 SIGNAL_WAITS: Final = "a container does not handle its volume's signal yet"
@@ -36,9 +39,54 @@ NOT_RESTARTED: Final = "a container was not restarted"
 The agent sends the reason separately, in its VolumeReport.
 """
 
-UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
-_DOUBTS: Final = frozenset({UNPROVEN, NOT_RUN})
+NO_FILES: Final = "its files are not in place"
+NO_HEALTH: Final = "its health check gave no answer"
+UNHEALTHY: Final = "unhealthy"
+
+SENTENCES: Final = {
+    NoticeCode.RESTART_FAILED: RESTART_FAILED,
+    NoticeCode.RESTARTING: RESTARTING,
+    NoticeCode.UNPROVEN: UNPROVEN,
+    NoticeCode.NOT_RUN: NOT_RUN,
+    NoticeCode.NOT_RESTARTED: NOT_RESTARTED,
+    NoticeCode.SIGNAL_WAITS: SIGNAL_WAITS,
+    NoticeCode.COMMAND_RUNS: COMMAND_RUNS,
+}
+"""The codes whose text is always the same. The others have a *detail*, such as a program's name."""
+CODES: Final = {sentence: code for code, sentence in SENTENCES.items()}
+FAILURE_SENTENCES: Final = {
+    Failure.RESTART_FAILED: RESTART_FAILED,
+    Failure.NO_FILES: NO_FILES,
+    Failure.NO_HEALTH: NO_HEALTH,
+    Failure.STILL_RESTARTING: RESTARTING,
+}
+
+UNDER_WAY: Final = frozenset(
+    {NoticeCode.COMMAND_RUNS, NoticeCode.SIGNAL_WAITS, NoticeCode.RESTARTING}
+)
+_WITH_DETAIL: Final = frozenset({NoticeCode.OLD_ENVIRONMENT, NoticeCode.NOT_NOTIFIED})
+FAILURES: Final = _WITH_DETAIL | {NoticeCode.RESTART_FAILED, NoticeCode.NOT_RESTARTED}
+OUTSTANDING: Final = FAILURES | UNDER_WAY
+"""The codes for which the agent has work left, or has failed at it."""
+
+DETAIL_LENGTH: Final = 200
+_SHORTEST_CUT: Final = 80
 _SEPARATOR: Final = "; "
+_KNOWN: Final = frozenset(NoticeCode)
+
+
+class Notice(NamedTuple):
+    """A notice, as managers store it."""
+
+    codes: tuple[NoticeCode, ...] = ()
+    detail: str = ""
+    """What the codes do not say, for display. It may name programs."""
+
+    def describe(self, wanted: Collection[NoticeCode]) -> str:
+        """Return the text of those codes that are `wanted`, or "" if the notice has none."""
+        codes = [code for code in self.codes if code in wanted]
+        detail = "" if _WITH_DETAIL.isdisjoint(codes) else self.detail or "no reason is given"
+        return join_notices(*(SENTENCES.get(code, "") for code in codes), detail)
 
 
 def join_notices(*parts: str) -> str:
@@ -46,46 +94,36 @@ def join_notices(*parts: str) -> str:
     return _SEPARATOR.join(filter(None, parts))
 
 
-def parts_of(notice: str) -> list[str]:
-    """Split an agent's status text `notice` into its semicolon-separated parts."""
-    return notice.split(_SEPARATOR)
+def read_notice(text: str, codes: Sequence[str] = ()) -> Notice:
+    """Return the notice with this `text`, limited in size. Without `codes`, the text gives them."""
+    parts = [part for part in text.split(_SEPARATOR) if part]
+    if parts and not codes and len(text) == DETAIL_LENGTH:  # an earlier manager may have cut it
+        whole = [known for known in (*CODES, RESTART_ADVICE) if known.startswith(parts[-1])]
+        parts[-1] = whole[0] if len(whole) == 1 else parts[-1]
+    named = set(codes or map(_recognise, parts))
+    if not named <= _KNOWN:
+        named.add(NoticeCode.NOT_NOTIFIED)
+    detail = _shorten([part for part in parts if part not in CODES])
+    return Notice(tuple(code for code in NoticeCode if code in named), detail)
 
 
-def outstanding_in(notice: str) -> str:
-    """Return the parts of `notice` that report unfinished or failed work.
-
-    `UNPROVEN` and `NOT_RUN` are dropped, because the agent has nothing left to do for them.
-    """
-    return join_notices(*(part for part in parts_of(notice) if part not in _DOUBTS))
+def _recognise(part: str) -> NoticeCode:
+    if part.startswith(OLD_ENVIRONMENT) or part == RESTART_ADVICE:
+        return NoticeCode.OLD_ENVIRONMENT
+    return CODES.get(part, NoticeCode.NOT_NOTIFIED)
 
 
-def failure_in(notice: str) -> str:
-    """Return the parts of the status text `notice` that report a failure, or ""."""
-    return join_notices(*(part for part in parts_of(notice) if part not in UNDER_WAY | _DOUBTS))
+def _shorten(parts: list[str]) -> str:
+    """Join `parts`, and cut the longest first: a list of programs must not displace the rest."""
+    if (excess := len(join_notices(*parts)) - DETAIL_LENGTH) > 0:
+        longest = max(parts, key=len)
+        parts[parts.index(longest)] = longest[: max(len(longest) - excess, _SHORTEST_CUT)]
+    return join_notices(*parts)[:DETAIL_LENGTH]
 
 
-def owes_notification(notice: str) -> bool:
-    """Return whether `notice` says that a service has yet to be notified of changed files.
-
-    A notification is a signal, an on-change command, or a request to restart a container.
-    """
-    return not all(
-        part in {RESTARTING, RESTART_FAILED, *_DOUBTS}
-        or part.startswith(OLD_ENVIRONMENT)
-        or RESTART_ADVICE.startswith(part)  # managers cut a long notice
-        for part in parts_of(notice)
-    )
-
-
-def start_failure_in(notice: str) -> str:
-    """Return the failure text in `notice` if a program did not start with its new secrets.
-
-    That covers two cases:
-
-    - The program failed after its restart.
-    - The program was not restarted, so its environment still has an old value.
-
-    Otherwise the result is "".
-    """
-    failure = failure_in(notice)
-    return failure if failure.startswith((RESTART_FAILED, OLD_ENVIRONMENT)) else ""
+def read_failure(error: str) -> Failure:
+    """Return the code for the error of a rollout's task, where only that text is known."""
+    for failure, sentence in FAILURE_SENTENCES.items():
+        if error == sentence:
+            return failure
+    return Failure.UNHEALTHY if error.startswith(UNHEALTHY) else Failure.FILES_FAILED

@@ -39,5 +39,36 @@ class Doubt(StrEnum):
 RESTART_UNDER_WAY: Final = frozenset({Doubt.RESTARTING, Doubt.UNPROVEN})
 
 
+class NoticeCode(StrEnum):
+    """One part of an agent's notice. `notices` has the sentences."""
+
+    RESTART_FAILED = auto()
+    RESTARTING = auto()
+    UNPROVEN = auto()
+    NOT_RUN = auto()
+    NOT_RESTARTED = auto()
+    SIGNAL_WAITS = auto()
+    COMMAND_RUNS = auto()
+    OLD_ENVIRONMENT = auto()
+    NOT_NOTIFIED = auto()
+    """A signal or an on-change command has failed. Any unknown code counts as this one."""
+
+
+class Failure(StrEnum):
+    """Why a task has failed in a rollout."""
+
+    FILES_FAILED = auto()
+    RESTART_FAILED = auto()
+    UNHEALTHY = auto()
+    NO_FILES = auto()
+    NO_HEALTH = auto()
+    STILL_RESTARTING = auto()
+
+
+PROGRAM_FAILURES: Final = frozenset({Failure.RESTART_FAILED, Failure.UNHEALTHY})
+"""The failures of a task that has got its files."""
+TIMEOUTS: Final = frozenset({Failure.NO_FILES, Failure.NO_HEALTH, Failure.STILL_RESTARTING})
+
+
 LEAST_LOADED: Final = "the least loaded node that fits"
 """The stored reason for a task's node, if nothing else decided."""

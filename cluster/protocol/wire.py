@@ -374,6 +374,8 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     """
     certificate_invalid: bool = False
     """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
+    codes: tuple[str, ...] = ()
+    """The `NoticeCode`s of `notice`. Agents up to 0.9.0 omit this field."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -429,6 +431,8 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """The programs that keep the secrets they started with; see `ServiceResult.fixed_programs`."""
     certificate_invalid: bool = False
     """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
+    codes: tuple[str, ...] = ()
+    """The `NoticeCode`s of `error`. Agents up to 0.9.0 omit this field."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):

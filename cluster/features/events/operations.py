@@ -20,7 +20,7 @@ from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 from strongroom.cluster.protocol.errors import HistoryGone, InvalidRequest
 from strongroom.cluster.protocol.ids import Revision, ServiceId
-from strongroom.cluster.protocol.notices import failure_in
+from strongroom.cluster.protocol.notices import FAILURES
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -237,8 +237,8 @@ class Events:
         `before` and `after` are the task's old and new status records. A first failure and a
         recovery both count as changes. The event is reported as an update of the service.
         """
-        old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
-        if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
+        old = before.notice.describe(FAILURES) if isinstance(before, TaskStatusRecord) else ""
+        if not isinstance(after, TaskStatusRecord) or after.notice.describe(FAILURES) == old:
             return None
         service_id, _, node_id = after.id.partition(".")
         stored = self._requests.store.view.services.get(ServiceId(service_id))
@@ -247,7 +247,7 @@ class Events:
         attributes: Attributes = {
             "node": self._name_of_node(node_id),
             "on_change_error.old": old,
-            "on_change_error.new": failure_in(after.on_change_error),
+            "on_change_error.new": after.notice.describe(FAILURES),
         }
         service = stored.record
         return Event(

@@ -15,6 +15,7 @@ from strongroom.cluster.protocol.ids import (
     ServiceId,
     VersionNumber,
 )
+from strongroom.cluster.protocol.task_states import Failure
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.services import ServiceSpec, UpdatePolicy
 
@@ -298,7 +299,7 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     released_at: float | None = None
     """When the rollout allowed the task to get the change; None if it has not done so yet."""
     before: int | None = None
-    """Only in old records; `conversions.rollout_targets` moves it to the four fields below."""
+    """Only in old records; `conversions.rollout_targets` moves it to the fields below."""
     healthy_since: float | None = None
     """When the task became healthy after it got the change; None if it is not healthy.
 
@@ -313,6 +314,8 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     """Whether the task has yet to be seen working with a new version; see `rollouts.proofs`."""
     failed_earlier: bool = False
     """Whether the task was failing before its secret changed, and has not worked since."""
+    failure: Failure | None = None
+    """The code of `error`."""
 
     @property
     def held_number(self) -> int | None:

@@ -17,6 +17,8 @@ from enum import IntEnum, StrEnum
 import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, TaskId, VersionNumber
+from strongroom.cluster.protocol.notices import Notice
+from strongroom.cluster.protocol.task_states import NoticeCode
 from strongroom.cluster.store.records.kinds import Kind, Record
 
 
@@ -290,7 +292,7 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     health_detail: str = ""
     health_at: float = 0.0
     on_change_error: str = ""
-    """Why the service's programs were not notified of the mounted versions."""
+    """The detail of `notice`, for display. In old records, it is the notice's whole text."""
     volumes: tuple[TaskVolume, ...] = ()
     warning: str = ""
     """Why future updates of the task's files will fail, although the current files are fine."""
@@ -302,6 +304,17 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     certificate_invalid: bool = False
     """Whether the task's certificate is not valid by its node's clock."""
+    notice_codes: tuple[NoticeCode, ...] = ()
+
+    @property
+    def notice(self) -> Notice:
+        """Why the service's programs are not known to work with the mounted versions."""
+        return Notice(self.notice_codes, self.on_change_error)
+
+
+def with_notice(status: TaskStatusRecord, notice: Notice) -> TaskStatusRecord:
+    """Return a copy of `status` with another notice."""
+    return msgspec.structs.replace(status, notice_codes=notice.codes, on_change_error=notice.detail)
 
 
 class EndedState(StrEnum):

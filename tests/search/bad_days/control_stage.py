@@ -201,7 +201,7 @@ class ControlStage(Stage):
         mounted = tuple(MountedVersion(*key, since.get(key, now_s)) for key in versions)
         healthy = node.check_health() if self._setup.has_check else None
         notice = node.find_notice()
-        if (mounted, healthy, notice) != (before.mounted, before.healthy, before.on_change_error):
+        if (mounted, healthy, notice) != (before.mounted, before.healthy, before.notice):
             status = TaskStatusRecord(
                 id=task.id,
                 spec_number=service.spec_number,
@@ -209,7 +209,8 @@ class ControlStage(Stage):
                 at=before.at if mounted == before.mounted else now_s,
                 healthy=healthy,
                 health_at=before.health_at if healthy == before.healthy else now_s,
-                on_change_error=notice,
+                on_change_error=notice.detail,
+                notice_codes=notice.codes,
             )
             await self._lab.write(status)
 

@@ -13,6 +13,7 @@ from strongroom.agent.programs.notifications.failed_restarts import FailedRestar
 from strongroom.agent.programs.notifications.notices import ContainerNotices, Notices
 from strongroom.agent.programs.restart import PROOF_S
 from strongroom.agent.programs.starts import StartRecord, State, load_stamps
+from strongroom.cluster.protocol.notices import Notice, read_notice
 from strongroom.cluster.protocol.wire import ServiceAssignment, ServiceResult
 
 
@@ -111,11 +112,11 @@ class Node:
             self._failed.note_proof(self.files.service.service_id)
         return is_healthy
 
-    def find_notice(self) -> str:
+    def find_notice(self) -> Notice:
         """Return what the agent tells the managers about the program."""
         self._notices.look()
         (result,) = self._notices.add_to([ServiceResult(self.files.service.service_id, ())])
-        return result.notice
+        return read_notice(result.notice, result.codes)
 
     def _save(self, state: State) -> None:
         self._state = state

@@ -346,6 +346,7 @@ def test_health_results_are_discarded_when_the_spec_or_secret_versions_change(
     change: dict, counts: bool
 ) -> None:
     results = {"healthy": False, "health_detail": "down", "health_at": 1.0, "on_change_error": "1"}
+    results["notice_codes"] = ("not_notified",)
     volumes = (TaskVolume("shop_db"),)
     status, before = replace(STATUS, **change), replace(STATUS, volumes=volumes, **results)
     assert with_health(status, None) == status

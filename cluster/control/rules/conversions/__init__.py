@@ -7,6 +7,7 @@ conversion rewrites the records before a manager serves from them (`manager.stor
     old_retention         secrets that kept only one earlier value
     parked_rights         rights that a restore suspended in store format 2
     rollout_targets       the tasks of rollouts, in which one field had four meanings
+    task_notices          notices that have a text but no codes
     unlisted_revocations  pending revocations that formats 1 and 2 could not record
 
 Three gaps in old data are instead filled where the data are used, because that takes more than the

@@ -14,6 +14,7 @@ from strongroom.cluster.control.rules.conversions import (
     old_retention,
     parked_rights,
     rollout_targets,
+    task_notices,
     unlisted_revocations,
 )
 from strongroom.cluster.store.steps import Step
@@ -36,6 +37,7 @@ CONVERSIONS: Final = (
     Conversion("memberships that await admission are converted", parked_rights.find_teams),
     Conversion("keys that await admission are converted", parked_rights.find_keys),
     Conversion("the tasks of rollouts are converted", rollout_targets.find_changes),
+    Conversion("the notices of tasks are converted", task_notices.find_changes),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
     Conversion("secrets that kept one earlier value keep ten", old_retention.find_changes),
 )

@@ -1,4 +1,4 @@
-"""Gives each meaning of an old `RolloutTarget.before` its own field. Pure.
+"""Gives each meaning of an old `RolloutTarget.before` its own field, and errors a code. Pure.
 
 Up to store format 8, that one number said four things:
 
@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import msgspec
 
 from strongroom.cluster.protocol.ids import VersionNumber
+from strongroom.cluster.protocol.notices import read_failure
 from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutRecord, RolloutTarget
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
@@ -28,6 +29,8 @@ def find_changes(view: View) -> Iterator[tuple[Step, ...]]:
 
 
 def _convert(rollout: RolloutRecord, target: RolloutTarget) -> RolloutTarget:
+    if target.error and target.failure is None:
+        target = msgspec.structs.replace(target, failure=read_failure(target.error))
     if (number := target.before) is None:
         return target
     if rollout.what is RolloutKind.SERVICE:

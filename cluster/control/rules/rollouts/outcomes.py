@@ -170,14 +170,16 @@ def find_rollback_version(view: View, rollout: RolloutRecord) -> VersionNumber |
 def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
     """Return whether undoing a change would bring back a value that was dropped for good reason.
 
-    For a rotation, that is a version that may have leaked or was rolled back. For an update, it is
-    an exposed, revoked or retired version that the service no longer has, or a spec that failed.
+    For a rotation, that is a version that failed, may have leaked or was rolled back. For an
+    update, it is a spec that failed, or an exposed, revoked or retired version that the service no
+    longer has.
     """
     if secret := view.secrets.get_intact(rollout.secret_id or ""):
         old = versions.find(secret.record, rollout.before_version or 0)
         if old is None or old is secret.record.primary:
             return False
-        return old.number > (rollout.version or 0) or versions.may_have_leaked(secret.record, old)
+        is_dropped = old.has_failed or old.number > (rollout.version or 0)
+        return is_dropped or versions.may_have_leaked(secret.record, old)
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None or (before := stored.record.previous_spec) is None:
         return False

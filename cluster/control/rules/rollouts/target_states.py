@@ -15,7 +15,7 @@ its health is checked again. During a rollback, `released` leads to `back` inste
 """
 
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,14 +26,8 @@ from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.protocol.errors import InvariantViolation
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
-from strongroom.cluster.protocol.notices import (
-    NOT_RUN,
-    RESTART_FAILED,
-    RESTARTING,
-    UNPROVEN,
-    parts_of,
-)
-from strongroom.cluster.protocol.task_states import Doubt
+from strongroom.cluster.protocol.notices import FAILURE_SENTENCES
+from strongroom.cluster.protocol.task_states import Doubt, Failure, NoticeCode
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import (
@@ -45,14 +39,20 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 
-NO_FILES: Final = "its files are not in place"
-NO_HEALTH: Final = "its health check gave no answer"
 LONGEST_PROOF_S: Final = 30.0
 """How long a rollout waits, at most, for a restarted program to prove that it works.
 
 Shortly after a restart, the agent reports the program as *unproven*, because it may yet crash. A
 suspended process would stay unproven for ever, so the wait needs a limit.
 """
+
+
+class _Error(NamedTuple):
+    failure: Failure | None
+    text: str
+
+
+_NO_ERROR: Final = _Error(None, "")
 
 
 def with_current_state(
@@ -71,7 +71,7 @@ def with_current_state(
     if target.service_id in followers:
         return judged
     was_done = target.state is deliveries.TargetState.DONE
-    return proofs.with_mark(rollout, judged, facts, was_done=was_done)
+    return proofs.with_mark(rollout, judged, facts, now_s, was_done=was_done)
 
 
 def _judge_target(
@@ -121,7 +121,7 @@ def _stays_failed(
     status = facts.status.get(task.id)
     if status is None or not _has_change(rollout, task, status, facts):
         return True
-    return NOT_RUN in parts_of(status.on_change_error) or _judge_health(task, status, facts) is None
+    return NoticeCode.NOT_RUN in status.notice_codes or _judge_health(task, status, facts) is None
 
 
 def with_rollback_state(
@@ -142,7 +142,7 @@ def with_rollback_state(
         if not late:
             return _with_state(target, deliveries.TargetState.RELEASED, now_s)
         ready = target.node_id in facts.ready
-        error = status.error if status is not None and status.error else NO_FILES
+        error = _describe_missing_files(status)
         return _with_state(
             target,
             deliveries.TargetState.FAILED if ready else deliveries.TargetState.UNREACHABLE,
@@ -158,7 +158,9 @@ def with_rollback_state(
             )
         case None:
             state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-            return _with_state(target, state, now_s, _describe_silence(status) if late else "")
+            return _with_state(
+                target, state, now_s, _describe_silence(status) if late else _NO_ERROR
+            )
 
 
 def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.RolloutTarget:
@@ -168,6 +170,7 @@ def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.Rollo
         state=deliveries.TargetState.RELEASED,
         at=now_s,
         error="",
+        failure=None,
         released_at=now_s,
         healthy_since=None,
     )
@@ -191,7 +194,9 @@ def _judge_files(
     if _has_change(rollout, task, status, facts):
         return _with_state(target, deliveries.TargetState.DONE, now_s)
     if status.error:
-        return _with_state(target, deliveries.TargetState.FAILED, now_s, status.error)
+        return _with_state(
+            target, deliveries.TargetState.FAILED, now_s, _describe_missing_files(status)
+        )
     return _with_state(target, deliveries.TargetState.RELEASED, now_s)
 
 
@@ -229,7 +234,9 @@ def _judge_programs(
         version_uptake.has_failed_program(target) and uptake is not version_uptake.Uptake.NOTIFYING
     )
     if uptake is version_uptake.Uptake.FAILED or is_trying_again:
-        return _with_state(target, deliveries.TargetState.FAILED, now_s, RESTART_FAILED)
+        return _with_state(
+            target, deliveries.TargetState.FAILED, now_s, _describe(Failure.RESTART_FAILED)
+        )
     is_over = is_late or uptake is version_uptake.Uptake.NOT_RUN
     return _with_state(
         target, deliveries.TargetState.DONE if is_over else deliveries.TargetState.RELEASED, now_s
@@ -244,12 +251,12 @@ def _find_routine_uptake(
     Only a routine rotation waits for the programs. So the result is always `COMPLETE` for an urgent
     rotation, a rollback or a service update.
     """
-    secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
+    secret = facts.secret.get(rollout.secret_id or "") if status.notice_codes else None
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
         secret, rollout.started_at
     ):
         return version_uptake.Uptake.COMPLETE
-    return version_uptake.uptake_of(status.on_change_error, has_hook=bool(hook_of(secret)))
+    return version_uptake.uptake_of(status, has_hook=bool(hook_of(secret)))
 
 
 def _judge_follower(
@@ -298,7 +305,7 @@ def _judge_with_policy(
     if _judge_health(task, status, facts) is None:
         waiting = msgspec.structs.replace(target, healthy_since=None)
         state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-        return _with_state(waiting, state, now_s, _describe_silence(status) if late else "")
+        return _with_state(waiting, state, now_s, _describe_silence(status) if late else _NO_ERROR)
     since = target.healthy_since if target.healthy_since is not None else now_s
     watched = msgspec.structs.replace(target, healthy_since=since)
     has_passed = now_s - since >= max(
@@ -322,7 +329,7 @@ def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
     """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
-    is_unproven = UNPROVEN in parts_of(status.on_change_error)
+    is_unproven = NoticeCode.UNPROVEN in status.notice_codes
     return LONGEST_PROOF_S if is_unproven and not is_checked else 0.0
 
 
@@ -337,9 +344,11 @@ def _judge_missing_files(
     released_at = target.released_at or 0.0
     # An error from before the release concerns the previous change.
     if status is not None and status.error and (late or status.at >= released_at):
-        return _with_state(waiting, deliveries.TargetState.FAILED, now_s, status.error)
+        return _with_state(
+            waiting, deliveries.TargetState.FAILED, now_s, _describe_missing_files(status)
+        )
     state = deliveries.TargetState.FAILED if late else deliveries.TargetState.RELEASED
-    return _with_state(waiting, state, now_s, NO_FILES if late else "")
+    return _with_state(waiting, state, now_s, _describe(Failure.NO_FILES) if late else _NO_ERROR)
 
 
 def _is_late(
@@ -381,15 +390,27 @@ def _judge_health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
             return True if check is None else status.healthy
 
 
-def _describe_silence(status: TaskStatusRecord) -> str:
-    """Return the error message for a task whose health is unknown at the rollout's timeout."""
-    return RESTARTING if RESTARTING in parts_of(status.on_change_error) else NO_HEALTH
+def _describe(failure: Failure) -> _Error:
+    return _Error(failure, FAILURE_SENTENCES[failure])
 
 
-def _describe_ill_health(status: TaskStatusRecord) -> str:
+def _describe_missing_files(status: TaskStatusRecord | None) -> _Error:
+    if status is not None and status.error:
+        return _Error(Failure.FILES_FAILED, status.error)
+    return _describe(Failure.NO_FILES)
+
+
+def _describe_silence(status: TaskStatusRecord) -> _Error:
+    """Return the error of a task whose health is unknown at the rollout's timeout."""
+    is_restarting = NoticeCode.RESTARTING in status.notice_codes
+    return _describe(Failure.STILL_RESTARTING if is_restarting else Failure.NO_HEALTH)
+
+
+def _describe_ill_health(status: TaskStatusRecord) -> _Error:
     verdict = verdicts.judge(status, None)
-    has_crashed = verdict.doubt is Doubt.RESTART_FAILED
-    return RESTART_FAILED if has_crashed else verdict.describe(Code.SERVICE_FAILING)
+    if verdict.doubt is Doubt.RESTART_FAILED:
+        return _describe(Failure.RESTART_FAILED)
+    return _Error(Failure.UNHEALTHY, verdict.describe(Code.SERVICE_FAILING))
 
 
 def _has_change(
@@ -470,12 +491,17 @@ def _list_wanted_versions(
 
 
 def _with_state(
-    target: deliveries.RolloutTarget, state: deliveries.TargetState, now_s: float, error: str = ""
+    target: deliveries.RolloutTarget,
+    state: deliveries.TargetState,
+    now_s: float,
+    error: _Error = _NO_ERROR,
 ) -> deliveries.RolloutTarget:
     """Return `target` with a new `state` and `error`.
 
     The timestamp `at` is set to `now_s` only if the state or the error changes.
     """
-    if (state, error) == (target.state, target.error):
+    if (state, *error) == (target.state, target.failure, target.error):
         return target
-    return msgspec.structs.replace(target, state=state, at=now_s, error=error)
+    return msgspec.structs.replace(
+        target, state=state, at=now_s, error=error.text, failure=error.failure
+    )

@@ -13,12 +13,11 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.secrets.ownership import STOPPED_BY_OTHERS
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING
+from strongroom.cluster.protocol.notices import FAILURE_SENTENCES, UNHEALTHY, read_failure
+from strongroom.cluster.protocol.task_states import Failure
 
-_FIXED_ERRORS: Final = frozenset({"", NO_FILES, NO_HEALTH, RESTART_FAILED, RESTARTING})
-_UNHEALTHY: Final = "unhealthy"
+_GENERIC: Final = {**FAILURE_SENTENCES, Failure.UNHEALTHY: UNHEALTHY}
 
 # A reason is stored as one text, in which "; " separates the parts and may also occur inside an
 # error. So an error lasts until a part begins in one of the ways in which managers begin one.
@@ -30,9 +29,7 @@ _OTHER_PART: Final = re.compile(
 
 def hide_error(error: str) -> str:
     """Return a task's error message, with any free text from the agent made generic."""
-    if error in _FIXED_ERRORS:
-        return error
-    return _UNHEALTHY if error.startswith(_UNHEALTHY) else "its agent reports an error"
+    return error and _GENERIC.get(read_failure(error), "its agent reports an error")
 
 
 def hide_errors_in(reason: str, visible_services: Collection[str], nodes: str) -> str:

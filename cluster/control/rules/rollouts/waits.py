@@ -9,10 +9,9 @@ from typing import Final
 
 from strongroom.cluster.control.rules.placement.shortages import shortage_reason
 from strongroom.cluster.control.rules.recovery.restored import list_retained
-from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES, NO_HEALTH
 from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.notices import RESTARTING
+from strongroom.cluster.protocol.task_states import TIMEOUTS
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import View
@@ -57,7 +56,7 @@ def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -
 
 def _is_silent(target: RolloutTarget) -> bool:
     if target.state is TargetState.FAILED:
-        return target.error in {NO_FILES, NO_HEALTH, RESTARTING}
+        return target.failure in TIMEOUTS
     return target.state is TargetState.RELEASED and not is_taking_up(target)
 
 

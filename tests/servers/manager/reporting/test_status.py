@@ -19,6 +19,7 @@ from strongroom.cluster.manager.reporting.object_findings import MAX_NAMED
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import Incarnation, NodeId, ServiceId
+from strongroom.cluster.protocol.notices import read_notice
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
@@ -284,12 +285,13 @@ async def test_status_reports_unwritable_store(cluster: InitialisedCluster) -> N
             "fails on node n1: unhealthy: exit status 3", "files or health check failed", 1,
         ),
         (
-            {"on_change_error": "timeout"},
+            {"on_change_error": "timeout", "notice_codes": read_notice("timeout").codes},
             "lacks current files on node n1: on-change failed: timeout", "on-change failed", 1,
         ),
         *(
             (
-                {"on_change_error": notice},
+                {"on_change_error": read_notice(notice).detail,
+                 "notice_codes": read_notice(notice).codes},
                 f"does not run with its current values on node n1: {notice}", "current values", 1,
             )
             for notice in (

@@ -2,30 +2,39 @@
 
 from msgspec.structs import replace
 
+from strongroom.cluster.protocol.notices import read_notice
+from strongroom.cluster.store.records.services import with_notice
 from tests.unit.control.lab import build_service_draft
 
 
-async def report(rotating, notice, after_s=0.0):
+async def report(rotating, notice, after_s=0.0, replaced=None):
     """Advance the clock by `after_s` seconds, and drive a secret rotation forward with a simulated
     agent. The agent reports that it has mounted the new password. It adds the message `notice`,
-    which says why the service's program does not use that password yet.
+    which says why the service's program does not use that password yet. While the version
+    `replaced` is still primary, the agent reports nothing new.
     """
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
     for _ in range(10):
         await duty.round()
         number = rotating.secret.primary.number
+        if number == replaced:
+            continue
+        replaced = None  # a rollback may return to it
         await lab.report_mounted("web", rotating.node_id, {"db": number})
         (status,) = lab.view.task_statuses.values()
         await lab.write(
-            replace(status.record, healthy=True, on_change_error=notice if number > 1 else "")
+            with_notice(
+                replace(status.record, healthy=True), read_notice(notice if number > 1 else "")
+            )
         )
         await lab.run_rounds(lab.duty(), rounds=1)
 
 
 async def rotate(rotating, notice, **draft):
+    replaced = rotating.secret.primary.number
     await rotating.start(**draft)
-    await report(rotating, notice)
+    await report(rotating, notice, replaced=replaced)
 
 
 async def update_service(rotating, **fields):

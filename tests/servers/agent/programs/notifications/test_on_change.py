@@ -136,7 +136,7 @@ async def test_failure_to_reload_a_service_after_a_rotation_is_reported_to_the_m
             await rotate(manager, red)
             notified = manager.notified
             error = "no program handles SIGHUP; the command ended with exit status 3"
-            failed = OnChangeResult(RED, (VersionKey("a", 2),), error)
+            failed = OnChangeResult(RED, (VersionKey("a", 2),), error, codes=("not_notified",))
             await poll_until(lambda: failed in notified)
             notified.clear()
             await manager.cut()
@@ -156,7 +156,9 @@ async def test_failed_reload_command_is_reported_again_after_the_service_is_upda
     red = msgspec.structs.replace(
         build_service_assignment("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
     )
-    failed = OnChangeResult(RED, (VersionKey("a", 2),), "the command ended with exit status 3")
+    failed = OnChangeResult(
+        RED, (VersionKey("a", 2),), "the command ended with exit status 3", codes=("not_notified",)
+    )
     async with run_agent_with(config, red) as manager:
         await rotate(manager, red)
         notified = manager.notified

@@ -1,13 +1,13 @@
 """Tests which crashed services a finished rollout reports, and who may see their names."""
 
 import pytest
-from msgspec.structs import replace
 
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.protocol.api.secrets import Rollback
-from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.notices import RESTART_FAILED, read_notice
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.services import with_notice
 from tests.unit.control.lab import ADMIN, build_operator
 from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_decide
 
@@ -28,7 +28,7 @@ async def list_doubts(lab, principal, *, owner_decides=False):
     response = await lab.versions.rollback(lab.context(), "db", Rollback())
     await lab.report_mounted("trial", node, {"db": 1})
     (status,) = lab.view.task_statuses.values()
-    await lab.write(replace(status.record, on_change_error=RESTART_FAILED))
+    await lab.write(with_notice(status.record, read_notice(RESTART_FAILED)))
     rollouts = RolloutStatus(lab.requests)
     progress = rollouts.inspect(principal, response.body["rollout"])
     rollouts.add_wait(principal, progress)

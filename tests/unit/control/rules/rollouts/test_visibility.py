@@ -8,13 +8,14 @@ import pytest
 from strongroom.cluster.control.operations.exposure import Exposure
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.control.rules.rollouts import visibility
-from strongroom.cluster.control.rules.rollouts.target_states import NO_FILES
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
 from strongroom.cluster.features.events.operations import Events
 from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.identity import Kind
+from strongroom.cluster.protocol.notices import NO_FILES
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.task_states import NoticeCode
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.services import FailureAction, TaskVolume, task_id
 from tests.unit.control.lab import ADMIN, AUDITOR
@@ -32,7 +33,14 @@ CASES = {
         {"error": TEXT},
     ),
     "health": ({"health": CHECK}, {"healthy": False, "health_detail": TEXT}),
-    "notice": ({}, {"on_change_error": TEXT, "volumes": (TaskVolume(CANARY, (CANARY,), TEXT),)}),
+    "notice": (
+        {},
+        {
+            "notice_codes": (NoticeCode.NOT_NOTIFIED,),
+            "on_change_error": TEXT,
+            "volumes": (TaskVolume(CANARY, (CANARY,), TEXT),),
+        },
+    ),
 }
 
 

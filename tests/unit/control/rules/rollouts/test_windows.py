@@ -10,7 +10,12 @@ from strongroom.cluster.control.rules.rollouts.progress import begin_rollback, d
 from strongroom.cluster.control.rules.rollouts.rollouts import facts_of
 from strongroom.cluster.control.rules.rollouts.target_states import released
 from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWindow
-from strongroom.cluster.protocol.notices import COMMAND_RUNS, RESTART_FAILED, RESTARTING
+from strongroom.cluster.protocol.notices import (
+    COMMAND_RUNS,
+    RESTART_FAILED,
+    RESTARTING,
+    read_notice,
+)
 from strongroom.cluster.store.records.deliveries import RolloutState, TargetState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level, NodeState, NodeStatusRecord, TeamRecord
@@ -112,11 +117,12 @@ class RandomRollout:
             state=TaskState.RUNNING, created_at=0.0,
         ))  # fmt: skip
 
-    def report(self, target, **fields):
+    def report(self, target, notice="", **fields):
         back = self.rollout.state is RolloutState.ROLLING_BACK and self.rollout.secret_id
         self.put(TaskStatusRecord(
             id=task_id(target.service_id, target.node_id), spec_number=2, at=self.now_s,
             mounted=(MountedVersion("db", 1 if back else 2, 0.0),), **{"healthy": True, **fields},
+            notice_codes=read_notice(notice).codes,
         ))  # fmt: skip
 
     def change(self):
@@ -128,7 +134,7 @@ class RandomRollout:
         self.now_s += draw.choice([0, 0.5, 1])
         for target in rollout.targets:
             if target.state is TargetState.RELEASED and draw.random() < 0.7:
-                self.report(target, on_change_error=draw.choice(NOTICES))
+                self.report(target, notice=draw.choice(NOTICES))
         service, name = draw.choice(SERVICES), draw.choice(NODES)
         target = draw.choice(rollout.targets)
         failed = TargetState.FAILED
@@ -138,7 +144,7 @@ class RandomRollout:
             lambda: self.place(service, name),
             lambda: self.view.publish(1, self.view.drop(Kind.TASK, task_id(service, name))),
             lambda: self.report(target, **draw.choice([{"healthy": False}, {"error": "full"}, {}])),
-            lambda: self.report(target, on_change_error=draw.choice([RESTART_FAILED, "", ""])),
+            lambda: self.report(target, notice=draw.choice([RESTART_FAILED, "", ""])),
         ]
         rare = [
             lambda: self.put(replace(self.secret, owner_decides=not self.secret.owner_decides)),

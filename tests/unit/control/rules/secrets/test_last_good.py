@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from strongroom.cluster.control.rules.rollouts.proofs import LATE_CRASH_S
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.rotations.rotation import ATTEMPTS, hook_knows_version
 from strongroom.cluster.control.rules.secrets.versions import with_version
@@ -60,6 +61,8 @@ async def test_rollback_to_another_failed_version_keeps_the_last_good_one(unhook
 
 
 async def test_last_good_value_does_not_displace_a_value_that_was_never_tried(unhooked):
+    lab = unhooked.control
+    await lab.versions.update(lab.context(), "db", VersionTerms(keep=1))
     await rotate_in_turn(unhooked, RESTART_FAILED, NOT_RUN, NOT_RUN)
     assert [number for number in (1, 2, 3) if unhooked.value(number)] == [1, 3]
     await report(unhooked, "")
@@ -69,7 +72,7 @@ async def test_last_good_value_does_not_displace_a_value_that_was_never_tried(un
 async def test_later_crash_is_not_blamed_on_a_version_that_has_worked(unhooked):
     await rotate_in_turn(unhooked, RESTART_FAILED, NOT_RUN)
     await report(unhooked, "")
-    await report(unhooked, RESTART_FAILED)
+    await report(unhooked, RESTART_FAILED, after_s=LATE_CRASH_S)
     await rotate_in_turn(unhooked, RESTART_FAILED, RESTART_FAILED)
     assert await roll_back(unhooked) == 3
 

@@ -19,9 +19,11 @@ from strongroom.cluster.protocol.notices import (
     RESTARTING,
     SIGNAL_WAITS,
     UNPROVEN,
+    read_notice,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.services import with_notice
 from tests.unit.control.rules.agent_reports import is_revoked, report, rotate, update_service
 from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
 
@@ -75,7 +77,7 @@ async def test_old_password_stays_valid_if_the_application_crashes_just_after_a_
     await report(rotating, "")
     await rotate(rotating, UNPROVEN)
     (status,) = rotating.control.view.task_statuses.values()
-    await rotating.control.write(replace(status.record, on_change_error=RESTART_FAILED))
+    await rotating.control.write(with_notice(status.record, read_notice(RESTART_FAILED)))
     await report(rotating, RESTART_FAILED)
     assert rotating.party.actions() == [HookAction.PREPARE]
 
@@ -92,7 +94,7 @@ async def test_timeout_given_for_a_rotation_overrides_the_update_timeout_of_the_
         assert lab.view.rollouts[started.body["rollout"]].record.state == state
 
 
-@pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT[:-9]])
+@pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT.replace("sh ", "sh" * 56)[:200]])
 async def test_old_password_is_revoked_even_if_a_process_still_has_it_in_its_environment(
     rotating, notice
 ):
@@ -170,7 +172,7 @@ async def test_old_password_of_a_crashed_application_stays_valid_if_the_secret_f
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
     (status,) = lab.view.task_statuses.values()
-    await lab.write(replace(status.record, mounted=(), on_change_error=""))
+    await lab.write(replace(status.record, mounted=(), notice_codes=()))
     await lab.run_rounds(lab.duty(), rounds=1)
     await report(rotating, UNPROVEN, after_s=600)
     assert b"first" in rotating.party.accepted
