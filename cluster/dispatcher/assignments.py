@@ -78,6 +78,7 @@ def with_health(
         healthy=before.healthy,
         health_detail=before.health_detail,
         health_at=before.health_at,
+        is_check_skipped=before.is_check_skipped,
         on_change_error=before.on_change_error,
         notice_codes=before.notice_codes,
     )

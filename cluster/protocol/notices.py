@@ -4,7 +4,7 @@ When a task's files change, its programs might not use the new files at once. Th
 in a *notice*: a list of codes, and a text with a sentence for each. Only the codes decide anything.
 
 Releases up to 0.9.0 sent and stored only the text, and their managers match it, so the sentences
-must not change. `read_notice` and `read_failure` are the only code that recognises them. Source:
+must not change. Only the functions at the end of this module recognise them. Source:
 docs/design/internals.md#notifications.
 """
 
@@ -42,6 +42,8 @@ The agent sends the reason separately, in its VolumeReport.
 NO_FILES: Final = "its files are not in place"
 NO_HEALTH: Final = "its health check gave no answer"
 UNHEALTHY: Final = "unhealthy"
+NOT_ASKED: Final = "not asked: "
+"""The prefix of a health report's detail when the node is not allowed to run the check."""
 
 SENTENCES: Final = {
     NoticeCode.RESTART_FAILED: RESTART_FAILED,
@@ -119,6 +121,11 @@ def _shorten(parts: list[str]) -> str:
         longest = max(parts, key=len)
         parts[parts.index(longest)] = longest[: max(len(longest) - excess, _SHORTEST_CUT)]
     return join_notices(*parts)[:DETAIL_LENGTH]
+
+
+def tells_of_skipped_check(detail: str) -> bool:
+    """Return whether the detail of an earlier release's health report says that no check ran."""
+    return detail.startswith(NOT_ASKED)
 
 
 def read_failure(error: str) -> Failure:

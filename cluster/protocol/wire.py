@@ -37,8 +37,6 @@ CLOCK_DIFFERS: Final = "clock_differs"
 
 To the node, a new certificate would seem not yet valid, or too old.
 """
-NOT_ASKED: Final = "not asked: "
-"""The prefix of `HealthReport.detail` when the node is not allowed to run the health check."""
 REQUEST_IDS: Final = 128
 """The maximum number of API request ids in a Snapshot or Delta. The agent logs these ids."""
 AGENT_CAPABILITIES: Final = ("parts", "inventory", "use", "majority")
@@ -414,6 +412,8 @@ class HealthReport(msgspec.Struct, frozen=True, tag="health"):
 
     The text never includes the check's output.
     """
+    is_skipped: bool = False
+    """Whether the node is not allowed to run the check. Agents up to 0.9.0 omit this field."""
 
 
 class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):

@@ -49,6 +49,8 @@ class Finding:
 
     healthy: bool
     detail: str = ""
+    is_skipped: bool = False
+    """Whether the node is not allowed to run the check."""
 
 
 @dataclass(slots=True)
@@ -138,7 +140,12 @@ class HealthWatch:
 
 def _report(basis: Basis, verdict: Finding) -> wire.HealthReport:
     return wire.HealthReport(
-        basis.service_id, basis.spec_number, basis.mounted, verdict.healthy, verdict.detail
+        basis.service_id,
+        basis.spec_number,
+        basis.mounted,
+        verdict.healthy,
+        verdict.detail,
+        verdict.is_skipped,
     )
 
 

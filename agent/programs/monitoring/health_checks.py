@@ -27,7 +27,8 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol.addresses import LoopbackUrl, parse_loopback_url
 from strongroom.cluster.protocol.errors import InvalidRequest, TooManyRequests
-from strongroom.cluster.protocol.wire import NOT_ASKED, HealthReport, ServiceAssignment
+from strongroom.cluster.protocol.notices import NOT_ASKED
+from strongroom.cluster.protocol.wire import HealthReport, ServiceAssignment
 
 log = structlog.get_logger(__name__)
 
@@ -196,7 +197,7 @@ class HealthChecks:
 
     async def _check_without_command(self, basis: Basis) -> Finding:
         if basis.check.kind == WITHHELD:
-            return Finding(healthy=True, detail=f"{NOT_ASKED}{basis.check.url}")
+            return Finding(healthy=True, detail=f"{NOT_ASKED}{basis.check.url}", is_skipped=True)
         if basis.check.kind == "http":
             return await _check_url(basis.check.url)
         if basis.check.kind not in {"exec", "process"}:

@@ -316,6 +316,8 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     """Whether the task was failing before its secret changed, and has not worked since."""
     failure: Failure | None = None
     """The code of `error`."""
+    has_crashed: bool = False
+    """Whether the task has crashed with a new version, and not worked since, even if it is done."""
 
     @property
     def held_number(self) -> int | None:

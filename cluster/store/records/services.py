@@ -305,6 +305,8 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     certificate_invalid: bool = False
     """Whether the task's certificate is not valid by its node's clock."""
     notice_codes: tuple[NoticeCode, ...] = ()
+    is_check_skipped: bool = False
+    """Whether the task counts as healthy only because its node may not run the check."""
 
     @property
     def notice(self) -> Notice:

@@ -60,7 +60,8 @@ class ControlStage(Stage):
         for name in ("n1", "n2")[: setup.nodes]:
             node = Node(directory / name, lab.clock.now_s, self.works_with)
             self._nodes[await lab.join(name)] = node
-        await lab.create_secret("db", FIRST.encode())
+        # No day is long enough to use up ten retired values.
+        await lab.create_secret("db", FIRST.encode(), keep=1)
         await lab.create_secret("other")
         hook = "party" if setup.has_hook else ""
         schedule = ScheduleDraft(every_s=PERIOD_S, generator="password", hook=hook)

@@ -36,9 +36,15 @@ def with_mark(
     if is_proven and not _has_crashed_late(rollout, target, facts, now_s):
         return target
     owes_proof = _owes_proof(rollout, target, facts)
-    if owes_proof == target.owes_proof:
+    has_crashed = owes_proof and (target.has_crashed or _crashes(rollout, target, facts))
+    if (owes_proof, has_crashed) == (target.owes_proof, target.has_crashed):
         return target
-    return msgspec.structs.replace(target, owes_proof=owes_proof, failed_earlier=False)
+    return msgspec.structs.replace(
+        target,
+        owes_proof=owes_proof,
+        has_crashed=has_crashed,
+        failed_earlier=owes_proof and target.failed_earlier,
+    )
 
 
 def is_awaiting(rollout: RolloutRecord) -> bool:
@@ -66,15 +72,22 @@ def _is_of_interest(rollout: RolloutRecord) -> bool:
     return rollout.before_version is not None and rollout.superseded_by is None
 
 
+def _crashes(rollout: RolloutRecord, target: RolloutTarget, facts: Facts) -> bool:
+    """Return whether a task's agent reports a crash with the rollout's version."""
+    status = facts.status.get(task_id(target.service_id, target.node_id))
+    if status is None or not status.notice_codes or not find_condition(status).has_crashed:
+        return False
+    mounted = ((file.secret_id, file.version) for file in status.mounted)
+    return (rollout.secret_id, rollout.version) in mounted
+
+
 def _has_crashed_late(
     rollout: RolloutRecord, target: RolloutTarget, facts: Facts, now_s: float
 ) -> bool:
     """Return whether a task that was done has crashed, with no later change to blame."""
-    if now_s >= target.at + LATE_CRASH_S:
+    if now_s >= target.at + LATE_CRASH_S or not _crashes(rollout, target, facts):
         return False
-    status = facts.status.get(task_id(target.service_id, target.node_id))
-    if status is None or not status.notice_codes or not find_condition(status).has_crashed:
-        return False
+    status = facts.status[task_id(target.service_id, target.node_id)]
     others = (file.since for file in status.mounted if file.secret_id != rollout.secret_id)
     service = facts.service.get(target.service_id)
     return service is not None and max((service.updated_at, *others)) <= target.at

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.task_states import Doubt, NoticeCode, State
-from strongroom.cluster.protocol.wire import NOT_ASKED
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.services import Health, TaskRecord, TaskStatusRecord
 from strongroom.cluster.store.view import View
@@ -125,7 +124,7 @@ def judge(
     doubt = _find_doubt(report.notice_codes, check, passes)
     if check is None:
         health = ""
-    elif passes is None or report.health_detail.startswith(NOT_ASKED):
+    elif passes is None or report.is_check_skipped:
         health = "unknown"
     else:
         health = "healthy" if passes else "unhealthy"

@@ -367,7 +367,7 @@ async def test_health_and_reload_commands_do_not_run_if_the_service_requires_sig
         await node.assign(build_team(GOOD), files=[("a", 2)], **commands)
         await poll_until(lambda: len({type(report) for report in reports}) == 2)
     last = {type(report): report for report in reports}
-    assert last[wire.HealthReport].detail.startswith(wire.NOT_ASKED)
+    assert last[wire.HealthReport].is_skipped
     assert "does not run under a signing policy" in last[wire.OnChangeResult].error
 
 

@@ -61,8 +61,6 @@ async def test_rollback_to_another_failed_version_keeps_the_last_good_one(unhook
 
 
 async def test_last_good_value_does_not_displace_a_value_that_was_never_tried(unhooked):
-    lab = unhooked.control
-    await lab.versions.update(lab.context(), "db", VersionTerms(keep=1))
     await rotate_in_turn(unhooked, RESTART_FAILED, NOT_RUN, NOT_RUN)
     assert [number for number in (1, 2, 3) if unhooked.value(number)] == [1, 3]
     await report(unhooked, "")

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control.rules.rollouts import outcomes
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.secrets.last_good import find_protected
-from strongroom.cluster.protocol.api.secrets import Rollback
+from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.notices import (
     NOT_RESTARTED,
     NOT_RUN,
@@ -26,6 +26,7 @@ from tests.unit.control.rules.agent_reports import report, rotate, update_servic
 async def db(lab):
     rotating = RotationLab(lab)
     await rotating.initialise(hook="")
+    await lab.versions.update(lab.context(), "db", VersionTerms(keep=5))
     return rotating
 
 
@@ -50,6 +51,22 @@ async def test_plain_rollback_skips_a_version_that_crashed_after_its_rollout_end
     assert get_suggestion(db) != 2
     done = await db.control.versions.rollback(db.control.context(), "db", Rollback())
     assert done.body["version"] == 1
+
+
+async def test_late_crash_is_remembered_while_no_program_runs(db):
+    await crash_late(db)
+    await report(db, NOT_RUN, after_s=3600)
+    await rotate_later(db, "")
+    assert get_suggestion(db) != 2
+
+
+async def test_failed_version_is_not_advised_after_a_second_try_in_which_nothing_ran(db):
+    await crash_late(db)
+    await rotate_later(db, "")
+    await db.control.versions.rollback(db.control.context(), "db", Rollback(version=2))
+    await report(db, NOT_RUN, after_s=1)
+    await rotate_later(db, "")
+    assert get_suggestion(db) != 2
 
 
 async def test_running_duty_sees_a_crash_after_it_has_finished_with_the_rollout(db):
