@@ -13,6 +13,7 @@ from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.store.records.services import SpecResult
 from strongroom.cluster.store.view import View
 
 
@@ -53,10 +54,12 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
         return None
     when = "If its last update caused this, undo it"
     if _is_open_with_policy(rollout):
-        # After two bad updates, `service rollback` would return to the first of them.
         return fix(when, "rollout", "rollback", rollout.id)
-    # The store does not say which updates were rollbacks, and a second one would undo the first.
-    return fix(f"{when} (unless that was a rollback)", "service", "rollback", rollout.name)
+    if stored.record.is_restored:
+        return None
+    if stored.record.previous_result is SpecResult.UNKNOWN:
+        when += " (unless that was a rollback)"  # a second one would undo the first
+    return fix(when, "service", "rollback", rollout.name)
 
 
 def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:

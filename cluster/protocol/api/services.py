@@ -58,6 +58,11 @@ class Service(SignedBy):
 
     Responses that list several services omit this field.
     """
+    kept_spec_number: NotRequired[int]
+    """The number of the previous spec, if the specs after it failed or had no result.
+
+    Otherwise, and in responses that list several services, the field is absent.
+    """
 
 
 class ServiceList(Page):
@@ -75,6 +80,8 @@ class ServiceChanged(Written):
     rollout: str | None
     """The id of the rollout; null if the spec is `unchanged`."""
     unchanged: NotRequired[bool]
+    kept_spec_number: NotRequired[int]
+    """The spec that a rollback would restore, if that is not the spec that was just replaced."""
 
 
 class ServiceRemoved(Written):
@@ -261,9 +268,10 @@ def update_service(
 ) -> ServiceChanged:
     """Replace a service's spec.
 
-    The replaced spec is stored for a rollback. If the new spec equals the current spec, apart from
-    an order without meaning, nothing is stored, no rollout starts, and the response has `unchanged`
-    set. `skip_same` has no effect, except that a manager of 0.9.0 does this only if it is true.
+    The replaced spec is stored for a rollback, unless the service did better with the previous one.
+    If the new spec equals the current spec, apart from an order without meaning, nothing is stored,
+    no rollout starts, and the response has `unchanged` set. `skip_same` has no effect, except that
+    a manager of 0.9.0 does this only if it is true.
     """
 
 

@@ -25,6 +25,7 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.services import (
     ServiceSpec,
+    SpecResult,
 )
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
@@ -147,6 +148,9 @@ def _restore_spec(
         service.record,
         spec=spec,
         previous_spec=present,
+        previous_result=SpecResult.FAILED,
+        kept_spec_number=None,
+        is_restored=service.record.previous_result is not SpecResult.FAILED,
         spec_number=service.record.spec_number + 1,
         updated_at=now_s,
         request_id=request_id,
