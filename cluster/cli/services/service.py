@@ -117,7 +117,12 @@ def add_commands(parser: arguments.Parser) -> None:
     )
     arguments.set_api_handler(ids, _ids)
 
-    rm = verbs.add_parser("rm", help="remove a service and its files on every node")
+    rm = verbs.add_parser(
+        "rm",
+        help="remove a service and its files on every node",
+        description="Prints the `service create` command that creates the service again. That "
+        "includes the arguments of its commands; -q leaves it out.",
+    )
     rm.add_argument("names", metavar="NAME", nargs="+", help="one or more service names")
     rm.add_switch(
         "--give-up-name",
@@ -208,20 +213,26 @@ def _inspect(args: Namespace) -> int:
 
 
 def _remove(args: Namespace) -> int:
-    from strongroom.cluster.cli.services.service_settings import describe_removal
+    from strongroom.cluster.cli.services.service_settings import list_create_flags
     from strongroom.cluster.cli.shared import changes
     from strongroom.cluster.client.retained_files import warn_of_retained_files
 
     connection = connect(args)
 
     def remove(name: str) -> None:
-        losses = []
+        service = None
         with suppress(IntegrityError, NotFound, PermissionDenied):  # the removal decides for itself
-            if changes.is_wanted(args):
-                losses = describe_removal(connection.send(api.inspect_service(name)))
+            if args.format == "json" or not args.quiet:
+                service = connection.send(api.inspect_service(name))
         response = connection.send(api.remove_service(name, keep_name=not args.give_up_name))
-        output.print_result(args, response, f"service {name} removed", name=response.get("name"))
-        changes.print_changes(args, losses)
+        result = response if service is None else {**response, "spec": service["spec"]}
+        output.print_result(args, result, f"service {name} removed", name=response.get("name"))
+        if service is not None:
+            if service.get("tasks_running"):
+                loss = "its files are erased, also for programs that still run"
+                changes.print_changes(args, [loss])
+            flags = list_create_flags(service["spec"])
+            changes.print_undo(args, ("service", "create", name, *flags))
         warn_of_retained_files(connection, name)
 
     return for_each(args.names, remove)

@@ -1,16 +1,16 @@
-"""Lists a service's settings under their flag names, so that two specs can be compared.
+"""Lists a service's settings under their flag names, to compare specs or to create it again.
 
 A new spec must first be normalised, for example by filling in defaults. This module does that
 without asking a manager, so `--dry-run` works with every release.
 """
 
+import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from strongroom.cluster.cli.shared.changes import Entries, Value, compare, describe
+from strongroom.cluster.cli.shared.changes import Entries, Value
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.api.declaration import Body
-from strongroom.cluster.protocol.api.services import Service
 from strongroom.cluster.protocol.parsing import format_duration
 
 _PARTS: Final[Mapping[str, type[Body]]] = {
@@ -39,15 +39,34 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
     }
 
 
-def describe_removal(service: Service) -> list[str]:
-    """Return lines that say what a removal destroys, so that the service can be created again."""
-    settings = list_settings(service["spec"])
-    defaults = dict(_list_others({"replicas": 1})).items()
-    own = dict(entry for entry in settings["setting"].items() if entry not in defaults)
-    lines = describe(compare({**settings, "setting": own}, {kind: {} for kind in settings}))
-    if service.get("tasks_running"):
-        lines.append("its files are erased, also for programs that still run")
-    return lines
+def list_create_flags(spec: service_specs.ServiceSpec) -> Iterator[str]:
+    """Yield the arguments with which `service create` gives a new service the settings `spec`.
+
+    They include the arguments of the service's commands, which may hold a password.
+    """
+    for reference in (service_specs.ReferenceDraft(**fields) for fields in spec["references"]):
+        options = _format_options(reference)
+        yield "--config" if reference.config else "--secret"
+        yield f"source={reference.source},{options}" if options else reference.source
+    for flag, entries in (
+        ("--label", [f"{key}={value}" for key, value in spec["labels"].items()]),
+        ("--constraint", spec["constraints"]),
+        ("--placement-pref", spec.get("placement_prefs", ())),
+    ):
+        for entry in entries:
+            yield from (flag, entry)
+    defaults = dict(_list_others({"replicas": 1}))
+    for name, value in _list_others({**spec, "placement_prefs": ()}):
+        if value != defaults.get(name):
+            yield from _format_flag(name, value)
+
+
+def _format_flag(name: str, value: Value) -> tuple[str, ...]:
+    if (name, value) == ("replicas", "global"):
+        return ("--global",)
+    if isinstance(value, tuple):
+        return f"--{name}", value[0] if name == "health-url" else json.dumps(value)
+    return (f"--{name}", value) if value else (f"--{name}",)
 
 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:

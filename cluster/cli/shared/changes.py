@@ -5,12 +5,14 @@ may be parsing, the summary goes to standard error. `-q` and `--format json` sup
 """
 
 import shlex
+import sys
 from argparse import Namespace
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, TypeAlias, TypedDict
 
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
-from strongroom.cluster.client.output import is_for_people, say, warn
+from strongroom.cluster.client.output import clear_progress, is_for_people, warn
+from strongroom.cluster.protocol.printable import printable
 
 Value: TypeAlias = str | tuple[str, ...]
 """A setting's value. Tuples are compared but never shown, since they may hold a password."""
@@ -110,7 +112,18 @@ def print_changes(args: Namespace, lines: Sequence[str]) -> None:
 
 
 def print_undo(args: Namespace, words: Sequence[str]) -> None:
-    """Print the command that undoes the change; `words` are its arguments."""
-    if is_wanted(args):
-        command = CLUSTER_FLAG.get().add_to_line(shlex.join(("strongroom", *words)))
-        (say if is_for_people(args) else warn)(f"to undo: {command}")
+    """Print the command that undoes the change; `words` are its noun, verb and arguments.
+
+    An argument can be any text, such as a shell script. So unlike a message, the line is neither
+    wrapped nor searched for times and commands.
+    """
+    if not is_wanted(args):
+        return
+    verb = shlex.join(("strongroom", *words[:2]))
+    flag = CLUSTER_FLAG.get().add_to_line(verb).removeprefix(verb)
+    line = printable(f"to undo: {shlex.join(('strongroom', *words))}{flag}")
+    clear_progress()
+    if is_for_people(args):
+        sys.stdout.write(f"{line}\n")
+    else:
+        sys.stderr.write(f"strongroom: {line}\n")

@@ -83,6 +83,7 @@ def test_wrong_value_is_rolled_back_or_taken_from_a_backup_made_after_the_mistak
     assert "kept" in type_commands(machine, [versions, rollback])
     wait_for_file(machine, b"good")
 
+    machine.ok("strongroom secret update db --keep 1")
     for value in (b"wrong again", b"still wrong"):
         machine.ok("strongroom secret rotate db", value)
     wait_until(lambda: "retired  destroyed" in machine.ok(f"{versions} | grep '^1 '"), "it is lost")
@@ -104,6 +105,18 @@ def test_removed_secret_returns_from_an_earlier_backup(machine: Machine) -> None
     wait_for_file(machine, b"good")
     (secret,) = json.loads(machine.ok("strongroom secret ls --format json"))
     assert secret["labels"] == {"team": "red"}
+
+
+def test_removed_service_is_created_again_by_the_command_that_rm_printed(machine: Machine) -> None:
+    script = shlex.quote(json.dumps(["/bin/sh", "-c", "test -n '$HOME' || `false`"]))
+    machine.ok(f"strongroom service update web --on-change-command {script}")
+    inspect = "strongroom service inspect web --format json"
+    spec = json.loads(machine.ok(inspect))["spec"]
+    printed = machine.ok("strongroom service rm web 2>&1")
+    wait_for_file(machine, b"")
+    type_command(machine, printed.partition("to undo: ")[2].splitlines()[0])
+    wait_for_file(machine, b"good")
+    assert json.loads(machine.ok(inspect))["spec"] == spec
 
 
 def test_wrong_update_label_and_drain_are_undone(machine: Machine) -> None:

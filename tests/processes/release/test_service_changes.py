@@ -1,5 +1,7 @@
 """`service update` lists and previews its changes with a manager of the previous release."""
 
+import shlex
+
 from tests.harness.clusters.running import empty_cluster
 from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 
@@ -23,3 +25,7 @@ def test_service_update_can_be_previewed_and_rolled_back_with_a_manager_of_the_p
         admin.ok("service", "rollback", "web", "--detach")
         assert admin.json("service", "inspect", "web")["spec"] == before["spec"]
         assert admin.run("service", "update", "web", "--label=a=b", "--detach").stderr == ""
+
+        undo = admin.run("service", "rm", "web").stderr.partition("to undo: strongroom ")[2]
+        admin.ok(*shlex.split(undo), "--detach")
+        assert admin.json("service", "inspect", "web")["spec"] == before["spec"]

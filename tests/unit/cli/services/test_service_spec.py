@@ -6,11 +6,14 @@ command all support the field.
 """
 
 import asyncio
+import json
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from strongroom.cluster.api.bodies import validated_type
 from strongroom.cluster.client.context_files import Context
@@ -72,6 +75,7 @@ async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> C
     for name, flags in EXAMPLES.items():
         manager.on(f"GET /v1/services/{name}", forward)
         manager.on(f"PUT /v1/services/{name}", forward)
+        manager.on(f"DELETE /v1/services/{name}", forward)
         await run_service("create", name, *flags.split())
     return run_service
 
@@ -120,6 +124,37 @@ async def test_service_spec_is_unchanged_after_it_is_read_and_written_back(lab: 
         spec = (await lab.request("GET", f"/v1/services/{name}")).body["spec"]
         assert (await lab.request("PUT", f"/v1/services/{name}", {"spec": spec})).status == 200
         assert get_stored_spec(lab, name) == before
+
+
+@pytest.mark.parametrize("flags", [(), ("--give-up-name",)])
+async def test_command_that_rm_prints_creates_an_equal_service(
+    lab: ApiLab, service: Command, run: Run, context: Context, flags: tuple[str, ...]
+) -> None:
+    script = "a 'b' \"c\" `strongroom status` | strongroom x; $HOME\n\\ é 2026-01-01T12:00:00.000Z"
+    awkward = ("--health-cmd", json.dumps(["/my bin/sh", "-c", script, ""]))
+    await service("update", "ids", *awkward, "--gid", "40005", "--label", "empty=")
+    await service("update", "global", "--health-url", "http://localhost/?a='1'&b=`2`")
+    await service("update", "replicated", "--placement-pref-add", "spread=node.labels.row")
+    before = [get_stored_spec(lab, name) for name in EXAMPLES]
+    chosen = ["--context", context.name]
+    with capture_logs():  # the manager's log would go to standard output
+        done = await asyncio.to_thread(run, "service", "rm", *EXAMPLES, *flags, *chosen)
+    assert done.out == "".join(f"service {name} removed\n" for name in EXAMPLES)
+    for line in done.err.splitlines():
+        words = shlex.split(line.removeprefix("strongroom: to undo: strongroom service "))
+        assert words[-2:] == chosen
+        await service(*words)
+    assert [get_stored_spec(lab, name) for name in EXAMPLES] == before
+
+
+@pytest.mark.usefixtures("service")
+async def test_rm_has_the_settings_in_json_and_prints_none_if_quiet(lab: ApiLab, run: Run) -> None:
+    with capture_logs():
+        spec = (await lab.request("GET", "/v1/services/global")).body["spec"]
+        done = await asyncio.to_thread(run, "service", "rm", "global", "--format", "json")
+        quiet = await asyncio.to_thread(run, "service", "rm", "replicated", "-q")
+    assert (json.loads(done.out)["spec"], done.err) == (spec, "")
+    assert (quiet.out, quiet.err) == ("replicated\n", "")
 
 
 async def test_label_add_leaves_every_other_field_of_the_spec_unchanged(
