@@ -68,34 +68,24 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
         yield (
             f"stored data may depend on the old value of {name}, which its hook revokes, and be "
             "unreadable after the next restart: follow the application's own procedure; see "
-            f"docs/how-to/adopt.md#change-a-credential{_advise_keeping(response)}"
+            f"docs/how-to/adopt.md#change-a-credential"
         )
     elif response.get("read_once") == read_once.KEY:
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
             f"restart: unless you are following the application's own procedure, {undo}"
-            f"{_advise_keeping(response)}"
         )
 
 
-def of_scheduled_read_once(response: ScheduleChanged) -> Iterator[str]:
-    """Yield a warning if a schedule will replace a secret that an application reads only once."""
+def of_scheduled_password(response: ScheduleChanged) -> Iterator[str]:
+    """Yield a warning if a schedule will replace a password that a database reads only once."""
     name = response["name"]
-    stop = f"to stop that, run `strongroom secret update {name} --no-rotate-every --no-hook`"
     if response.get("read_once") == read_once.PASSWORD:
         yield (
             f"a database or account reads {name} only once, so logins may fail after its schedule "
-            f"has replaced the value; {stop}"
+            f"has replaced the value; to stop that, run `strongroom secret update {name} "
+            "--no-rotate-every --no-hook`"
         )
-    elif response.get("read_once") == read_once.KEY:
-        yield (
-            f"stored data may depend on the value of {name}, and be unreadable after its schedule "
-            f"has replaced it; {stop}{_advise_keeping(response)}"
-        )
-
-
-def _advise_keeping(response: secrets.SecretRotated | RotationStarted | ScheduleChanged) -> str:
-    return read_once.advise_keeping(response["name"], response["keep"])
 
 
 def of_lockouts(response: LockoutWarnings) -> Iterator[str]:

@@ -62,6 +62,7 @@ class Code(StrEnum):
     ROTATION_FAILED = auto()
     ROTATION_QUEUED = auto()
     ROTATION_OVERDUE = auto()
+    SCHEDULE_SUSPENDED = auto()
     REVOCATION_OWED = auto()
     OTHER_PASSWORDS_ACCEPTED = auto()
     PRIMARY_REVOKED = auto()

@@ -1,7 +1,8 @@
 """The label `read-once`, for secrets that an application reads only once.
 
 Such an application does not notice a rotation. `compose adopt` or an operator sets the label.
-Rotating a labelled secret causes a warning, but is still allowed.
+Rotating a labelled secret causes a warning, but is still allowed. A key is never rotated unasked
+(see `control.rules.rotations.schedules`).
 """
 
 from collections.abc import Mapping
@@ -14,8 +15,6 @@ PASSWORD: Final = "password"  # noqa: S105  # a label's value
 """The label's value for a password that is read once, when a database or account is set up."""
 KEY: Final = "key"
 """The label's value for a key with which an application encrypts or hashes its data."""
-KEEP_FOR_KEYS: Final = 10
-"""How many retired values an encryption key should keep. Unlike a password, it cannot be reset."""
 ENCRYPT_FIRST: Final = "the application's data must be encrypted again first"
 
 
@@ -24,18 +23,9 @@ def is_key(labels: Mapping[str, str]) -> bool:
     return labels.get(LABEL) == KEY
 
 
-def advise_keeping(name: str, keep: int) -> str:
-    """Return a clause with the command that makes a key keep its old values.
-
-    `keep` is the secret's present setting. The result is empty if the command would not raise it.
-    """
-    command = f"`strongroom secret update {name} --keep {KEEP_FOR_KEYS}`"
-    return f"; to keep its old values, run {command}" if keep < KEEP_FOR_KEYS else ""
-
-
-def describe_replaced_key(name: str, keep: int) -> str:
+def describe_replaced_key(name: str) -> str:
     """Return the warning for a key that a rotation replaces after an eviction or a restore."""
-    return f"stored data may depend on the old value of {name}{advise_keeping(name, keep)}"
+    return f"stored data may depend on the old value of {name}"
 
 
 def add_read_once_warning(

@@ -28,6 +28,7 @@ REASONS = {
         "must be rotated|must still be revoked|was not revoked",
         "missing: ",
         "without the last change",
+        "the schedule of key .* is suspended",
         "tolerate no failure|no enrolled admin is left|no context is current",
     ),
     "the command has destroyed or taken away something, and says what": (

@@ -52,5 +52,6 @@ async def test_manager_raises_the_data_directory_of_each_past_release_to_the_new
         pass
     async with open_stopped_store(tmp_path, known["unlock_key"]) as store:
         assert store.view.format == NEWEST_FORMAT
+        assert 1 not in {stored.record.keep for stored in store.view.secrets.values()}
         assert read_values(store) == known["values"]
         await assert_intact(store)

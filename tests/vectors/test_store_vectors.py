@@ -132,6 +132,7 @@ async def test_saved_backup_is_restored_with_the_newest_format(tmp_path: Path, n
         store = manager.serving().store
         assert store.view.format == NEWEST_FORMAT
         assert read_values(store) == values
+        assert {stored.record.keep for stored in store.view.secrets.values()} == {10}
         await assert_intact(store)
 
 

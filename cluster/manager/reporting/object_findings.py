@@ -25,13 +25,15 @@ from strongroom.cluster.control.rules.recovery.restored import has_former_certif
 from strongroom.cluster.control.rules.rollouts import outcomes, rollouts
 from strongroom.cluster.control.rules.rollouts.progress import can_go_back
 from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
-from strongroom.cluster.control.rules.rotations.schedules import is_due_soon_after
+from strongroom.cluster.control.rules.rotations.schedules import (
+    is_due_soon_after,
+    is_rotated_by_hand,
+)
 from strongroom.cluster.control.rules.secrets.ownership import is_exposed
 from strongroom.cluster.control.rules.secrets.versions import pinned_by
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.manager.reporting import undo_advice
-from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
@@ -525,7 +527,7 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
     when, source = "Replace the credential where it is checked, then store the new value", "FILE"
     if secret.schedule is not None:
         when, source = "Rotate it as its schedule would", "--generate"
-    if read_once.is_key(secret.labels):
+    if is_rotated_by_hand(secret):
         when = "Let the application encrypt its data again by its own procedure, then store the key"
         source = "FILE"
     fixes = (

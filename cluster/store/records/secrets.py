@@ -168,6 +168,8 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
 
     The digest is stored only while the version is primary, so that it never outlives the value.
     """
+    has_failed: bool = False
+    """Whether a program was failing with this version when it was last replaced."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):
@@ -229,7 +231,12 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     kind = Kind.SECRET
     next_number: int
     keep: int = 1
-    """How many retired versions keep their values, for a rollback."""
+    """How many retired versions keep their values, for a rollback.
+
+    A new secret gets `versions.DEFAULT_KEEP`. The default here is what older records mean.
+    """
+    keep_is_default: bool | None = None
+    """False if an operator chose `keep`; None in old records, which do not tell."""
     overlap_s: float = 0.0
     """How long a rotation keeps the previous version active by default."""
     schedule: RotationSchedule | None = None

@@ -33,6 +33,9 @@ TIMING_FIELDS: Final = frozenset({
 })  # fmt: skip
 """The fields whose values depend on timing, and so differ between runs."""
 
+RAISED_DEFAULT: Final = ("keep", 1, 10)
+"""A field with its old and its new default, which is a change that the upgrade steps announce."""
+
 ANY_LENGTH: Final = frozenset({"chains"})
 """The list fields that may have fewer entries in the newer response."""
 
@@ -59,7 +62,7 @@ def find_regressions(
                 )
             elif key == "waiting" and isinstance(value, str):  # a sentence; elsewhere it is a list
                 yield from find_regressions(bool(value), bool(now[key]), free, f"{at}.{key}")
-            elif key not in free:
+            elif key not in free and (key, value, now[key]) != RAISED_DEFAULT:
                 yield from find_regressions(value, now[key], free, f"{at}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
         for number, value in enumerate(before):

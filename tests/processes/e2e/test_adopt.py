@@ -242,7 +242,7 @@ def test_adopt_keeps_ten_values_of_a_key_and_does_not_treat_a_weak_key_as_a_pass
     assert "data must be encrypted again first" in note
     secrets = admin.json("secret", "ls", "--filter", "name=weak-")
     keeps = {(secret["labels"].get("read-once"), secret["keep"]) for secret in secrets}
-    assert keeps == {("key", 10), ("password", 1)}
+    assert keeps == {("key", 10), ("password", 10)}
 
 
 def test_rerun_of_compose_adopt_updates_a_database_url_but_keeps_the_stored_password(

@@ -42,7 +42,7 @@ def test_both_releases_read_and_verify_the_audit_log_before_and_after_an_upgrade
         assert earlier == before
         assert update["address"] == "127.0.0.1"
         assert update["changes"] == [
-            {"object": "secret/db", "setting": "keep", "old": "1", "new": "7"}
+            {"object": "secret/db", "setting": "keep", "old": "10", "new": "7"}
         ]
         query = ("audit", "query", "--action", "secret.update")
         assert new.ok(*query).startswith(old.ok(*query).rstrip())

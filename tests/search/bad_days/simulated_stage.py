@@ -41,7 +41,7 @@ class SimulatedStage(Stage):
         check = "--health-cmd /bin/true" if self._setup.has_check else ""
         replicas = f"--replicas {self._setup.nodes}"
         for command in (
-            f"secret create db FILE --generate password --rotate-every {PERIOD_S}s {hook}",
+            f"secret create db FILE --keep 1 --generate password --rotate-every {PERIOD_S}s {hook}",
             "secret create other FILE",
             f"service create web --secret db --secret other {replicas} {check} --detach",
         ):

@@ -102,7 +102,9 @@ class Rotations:
         cluster = self.workload.cluster
         client = self.workload.client("gate", gives_up=0)
         self._write(client, "create", refused=False)
-        cluster.ok("POST", f"/v1/secrets?name={HOOKED}&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL)
+        cluster.ok(
+            "POST", f"/v1/secrets?name={HOOKED}&keep=1&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL
+        )
         # Wait, so that a premature acknowledgement fails the history check and not this set-up.
         paths = [f"/v1/secrets/{name}" for name in (GATED, HOOKED)]
         wait_until(

@@ -273,7 +273,7 @@ class Actions:
         mark, value = self._value(name)
         operation = Operation(0, "", build_key("secret", name), "create", mark)
         response = self.client.run(
-            operation, "POST", f"/v1/secrets?name={name}", value, extract_version
+            operation, "POST", f"/v1/secrets?name={name}&keep=1", value, extract_version
         )
         self._note_version(mark, name, response)
 

@@ -114,14 +114,24 @@ def test_suggested_fix_gives_all_services_a_valid_password_after_restoring_an_ol
     assert site.logs_in()
 
 
-def test_rotating_a_lost_encryption_key_warns_and_names_the_command_that_keeps_its_values(site):
+def test_rotating_a_lost_encryption_key_with_a_hook_warns(site):
     site.admin.run_ok("secret label db read-once=key")
     restore(site, ROTATE)
     admit_node(site)
     printed = site.admin.run_ok("backup lost --rotate")
     assert "stored data may depend on the old value of db" in printed
-    site.admin.run_ok(re.search("`strongroom (secret update db [^`]*)`", printed)[1])
-    assert site.admin.inspect("secret", "db")["keep"] == 10
+
+
+def test_lost_encryption_key_without_a_hook_is_left_for_an_operator_to_rotate(site):
+    site.admin.run_ok("secret update db --no-hook")
+    site.admin.run_ok("secret label db read-once=key")
+    restore(site, ROTATE)
+    admit_node(site)
+    held = site.node.read("web", "db")
+    printed = site.admin.shell.run("backup", "lost", "--rotate").stdout
+    site.wait(10)
+    assert site.node.read("web", "db") == held
+    assert "encrypted again first" in printed
 
 
 @pytest.mark.long

@@ -4,6 +4,8 @@ password a rotation hook changes.
 
 import re
 
+import pytest
+
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.hook.contract import HookAction, HookResult
 from strongroom.cluster.protocol.finding_codes import Code
@@ -93,6 +95,21 @@ def test_advice_for_a_failed_rotation_shows_the_cause_and_retries_it(site):
     site.party.refuses.clear()
     advice.follow()
     assert_replaced(site)
+
+
+@pytest.mark.parametrize(("fix", "rotates"), [(0, False), (1, True)])
+def test_schedule_of_a_key_is_suspended_until_either_suggested_fix(site, fix, rotates):
+    site.admin.run_ok("secret update db --rotate-every 60s")
+    site.admin.run_ok("secret label db read-once=key")
+    site.admin.run_ok("secret update db --no-hook")
+    site.wait(120)
+    assert site.node.read("web", "db") == b"first"
+    assert Code.ROTATION_OVERDUE not in site.findings()
+    advice = Advice(site.admin.shell, Code.SCHEDULE_SUSPENDED)
+    advice.type(advice.repairs[fix])
+    advice.wait_until_gone()
+    site.wait(120)
+    assert (site.node.read("web", "db") != b"first") is rotates
 
 
 def test_suggested_fix_runs_a_queued_rotation_immediately(site):

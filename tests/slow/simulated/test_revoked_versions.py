@@ -36,6 +36,7 @@ def test_rollback_to_a_revoked_password_says_how_to_make_logins_work_again(site,
 
 
 def test_failed_rollback_does_not_suggest_rolling_back_to_a_revoked_password(site):
+    site.admin.run_ok("secret update db --keep 1")
     for _ in range(2):
         site.admin.run_ok("secret rotate db --generate")
     site.admin.run_failing(1, "secret rollback db --to 1")

@@ -45,6 +45,20 @@ def test_manager_restored_from_a_disk_snapshot_does_not_start_a_scheduled_rotati
     assert site.logs_in() is True
 
 
+def test_label_of_a_key_does_not_suspend_a_schedule_with_a_hook(site):
+    site.admin.run_ok("secret label db read-once=key")
+    site.admin.run_ok(f"secret update db --rotate-every {PERIOD_S:.0f}s")
+    site.skip(PERIOD_S)
+    assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
+    assert "schedule_suspended" not in site.findings()
+
+
+def test_label_of_a_key_does_not_exempt_a_secret_with_a_hook_from_an_eviction(site):
+    site.admin.run_ok("secret label db read-once=key")
+    site.admin.run_ok("node evict n1 --rotate")
+    assert b"first" not in site.party.accepted
+
+
 def test_failed_scheduled_rotation_is_retried_within_an_hour(site):
     site.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
     site.skip(PERIOD_S)

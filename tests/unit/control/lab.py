@@ -25,6 +25,7 @@ from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import trust_anchor
 from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
@@ -146,8 +147,11 @@ class ControlLab:
         step = Create(record) if before is None else Replace(before, record)
         await self.store.commit(Write((step,)))
 
-    async def create_secret(self, name: str, value: bytes = b"value", **labels: str) -> None:
-        await self.secrets.create(self.context(), name, labels, SecretBytes(value))
+    async def create_secret(
+        self, name: str, value: bytes = b"value", *, keep: int | None = None, **labels: str
+    ) -> None:
+        terms = VersionTerms(keep=keep)
+        await self.secrets.create(self.context(), name, labels, SecretBytes(value), terms)
 
     async def create_service(
         self, name: str, *sources: str, **fields: object

@@ -35,7 +35,8 @@ class RotationLab:
         """
         control = self.control
         self.node_id = await control.join("n1")
-        await control.create_secret("db", b"first")
+        # With one retired value, a few rotations show whether a value is protected.
+        await control.create_secret("db", b"first", keep=1)
         self.party.accepted.add(b"first")
         await control.create_service("web", "db")
         await control.run_rounds(control.duty())

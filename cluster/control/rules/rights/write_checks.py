@@ -11,6 +11,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.control.rules.rights.closed_projects import check_projects_open
 from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
+from strongroom.cluster.control.rules.rights.spare_values import count_bytes
 from strongroom.cluster.protocol.errors import PermissionDenied, QuotaReached
 from strongroom.cluster.store.indexes import Use, label_of, use_of
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
@@ -115,8 +116,7 @@ def charge_labels(
         stored = view.projects.get(view.project_use.project_with(label) or "")
         if stored is None:
             continue
-        uses = more._asdict().items()
-        compared = [_check_limit(view, principal, stored.record, *use) for use in uses]
+        compared = [_check_limit(view, principal, stored.record, what, more) for what in _WHAT]
         if any(compared):
             charged.append(Replace(stored, stored.record))
     return charged
@@ -145,18 +145,22 @@ def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
 
 
 def _check_limit(
-    view: View, principal: Principal, project: ProjectRecord, what: str, more: int
+    view: View, principal: Principal, project: ProjectRecord, what: str, added: Use
 ) -> bool:
-    """Raise QuotaReached if increasing a project's usage by `more` would exceed its quota.
+    """Raise QuotaReached if increasing a project's usage by `added` would exceed its quota.
 
     `what` selects the quota: "secrets", "bytes" or "services". Returns True if the increase fits.
     Returns False if there is no increase or no such quota.
     """
     limit = limit_of(project, what)
-    if more <= 0 or limit is None:
+    # A rollback, or a new `keep`, only moves bytes between the two totals.
+    increase = added.bytes + added.spare_bytes if what == "bytes" else getattr(added, what)
+    if increase <= 0 or limit is None:
         return False
-    used = getattr(view.project_use.of(project), what)
-    if used + more > limit:
+    use = view.project_use.of(project)
+    used = _count(project, use, what)
+    more = _count(project, use.plus(added), what) - used
+    if more > 0 and used + more > limit:
         if not sees_project(principal, project):
             raise QuotaReached(
                 f"{project.label} has a project, which has no room for more {_WHAT[what]}; ask an "
@@ -169,6 +173,10 @@ def _check_limit(
             f"{project.id} --max-{what} N`"
         )
     return True
+
+
+def _count(project: ProjectRecord, use: Use, what: str) -> int:
+    return count_bytes(project, use) if what == "bytes" else int(getattr(use, what))
 
 
 def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:

@@ -13,18 +13,22 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
+from strongroom.cluster.control.rules.rights import spare_values
 from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
 from strongroom.cluster.control.rules.secrets import last_good
 from strongroom.cluster.control.rules.secrets.versions import (
+    DEFAULT_KEEP,
     RetireResult,
     active_count,
+    has_former_default,
     needed_by_specs,
     pinned_by,
     previous_primary,
     retire_due,
 )
 from strongroom.cluster.host.system import iso_time
+from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
@@ -65,8 +69,9 @@ def retire_unneeded(
     """Retire the secret's old versions whose overlap has ended.
 
     Versions are spared while a service, a rollout or a hook needs them. `keep` is the number of
-    retired versions whose values stay in the store. It defaults to the secret's own setting. The
-    last good version stays as well, unless an operator has given `keep`, or has set it to 0.
+    retired versions whose values stay in the store. It defaults to the secret's own setting,
+    or to fewer if its project has no room for them (see `spare_values`). The last good version
+    stays as well, unless an operator has given `keep`, or has set it to 0.
     """
     owed = revocations.list_owed(view, secret)
     retained = {
@@ -76,9 +81,16 @@ def retire_unneeded(
         if number
     }
     needed = needed_versions(view, secret)
+    if keep is not None or secret.keep == 0:
+        return retire_due(secret, now_s, needed, keep, retained)
+    # A record that was damaged when the manager started has missed its conversion.
+    keep = DEFAULT_KEEP if has_former_default(secret) else secret.keep
     after = retire_due(secret, now_s, needed, keep, retained)
-    is_routine = keep is None and secret.keep > 0
-    if after.destroyed and is_routine and (good := last_good.find_protected(view, secret)):
+    if after.retired and secret.keep_is_default and not read_once.is_key(secret.labels):
+        while keep > 1 and spare_values.exceeds_allowance(view, after.record):
+            keep -= 1
+            after = retire_due(secret, now_s, needed, keep, retained)
+    if after.destroyed and (good := last_good.find_protected(view, secret)):
         return retire_due(secret, now_s, needed, keep, {*retained, good})
     return after
 

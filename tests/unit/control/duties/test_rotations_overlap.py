@@ -23,7 +23,7 @@ from tests.unit.control.operations.rotating import (
 async def test_without_an_overlap_period_the_old_version_is_retired_once_nothing_needs_it(
     lab: ControlLab,
 ):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2")
     await run_placement(lab)
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
@@ -37,7 +37,7 @@ async def test_without_an_overlap_period_the_old_version_is_retired_once_nothing
 
 async def test_an_unfinished_rollout_keeps_the_old_version_active(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2")
@@ -49,7 +49,7 @@ async def test_an_unfinished_rollout_keeps_the_old_version_active(lab: ControlLa
 
 
 async def test_an_overlap_period_keeps_the_old_version_active_until_it_is_over(lab: ControlLab):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
     lab.clock.advance(599)
@@ -62,7 +62,7 @@ async def test_an_overlap_period_keeps_the_old_version_active_until_it_is_over(l
 
 async def test_unresponsive_node_does_not_prolong_an_overlap_period(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2", OVERLAP)
@@ -72,7 +72,7 @@ async def test_unresponsive_node_does_not_prolong_an_overlap_period(lab: Control
 
 
 async def test_overlap_periods_of_several_rotations_end_each_at_its_own_time(lab: ControlLab):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2", OVERLAP)
     await rotate(lab, b"3", VersionTerms(overlap_s=60.0))
     await run_placement(lab)
@@ -85,7 +85,7 @@ async def test_overlap_periods_of_several_rotations_end_each_at_its_own_time(lab
 async def test_overlap_period_ends_on_time_after_a_change_of_leader(
     lab: ControlLab, second: ControlLab
 ):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
     lab.clock.advance(600)
@@ -98,7 +98,7 @@ async def test_overlap_period_ends_on_time_after_a_change_of_leader(
 async def test_overlap_period_set_on_one_manager_is_respected_by_another(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2")
     duty = second.duty()
     await second.view.wait_for(lab.view.revision, 30)
@@ -126,7 +126,7 @@ async def test_default_overlap_period_ends_early_when_the_old_version_expires(la
 async def test_previous_secret_version_stays_valid_by_default_while_a_service_asks_for_it(
     lab: ControlLab,
 ):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), build_service_draft("web", references=(both,)))
     await rotate(lab, b"2")
@@ -138,7 +138,7 @@ async def test_previous_secret_version_stays_valid_by_default_while_a_service_as
 
 
 async def test_rotation_with_zero_overlap_ends_earlier_overlap_periods(lab: ControlLab) -> None:
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await rotate(lab, b"2", VersionTerms(overlap_s=3600))
     await rotate(lab, b"3", VersionTerms(overlap_s=0))
     await run_placement(lab)
@@ -146,7 +146,7 @@ async def test_rotation_with_zero_overlap_ends_earlier_overlap_periods(lab: Cont
 
 
 async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> None:
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     for number in (b"2", b"3"):
         await rotate(lab, number)
         await run_placement(lab)
@@ -163,7 +163,7 @@ async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> N
 async def test_rapid_rotations_retire_old_versions_without_waiting_for_periodic_cleanup(
     lab: ControlLab,
 ):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     for number in range(2, CROWDED + 3):
         await rotate(lab, str(number).encode(), VersionTerms(overlap_s=0))
     found = get_version_states(lab)
@@ -175,7 +175,7 @@ async def test_rapid_rotations_retire_old_versions_without_waiting_for_periodic_
 async def test_rotation_is_refused_if_too_many_old_versions_are_still_in_their_overlap_period(
     lab: ControlLab,
 ):
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     for _ in range(MAX_ACTIVE):
         await rotate(lab, b"x", OVERLAP)
     with pytest.raises(Conflict, match="wait until an overlap ends"):
@@ -188,7 +188,7 @@ async def test_rotation_is_refused_if_too_many_old_versions_are_still_in_their_o
 async def test_concurrent_rotations_on_two_managers_get_different_versions(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await second.view.wait_for(lab.view.revision, 30)
     responses = await asyncio.gather(
         lab.secrets.rotate(lab.context(), "db", SecretBytes(b"a"), OVERLAP),
@@ -205,7 +205,7 @@ async def test_staged_rollout_keeps_the_old_version_beyond_its_overlap_period(la
     rollback would need it.
     """
     await lab.join("n1")
-    await lab.create_secret("db", b"1")
+    await lab.create_secret("db", b"1", keep=1)
     await lab.create_service("web", "db", update=UpdateDraft(canary=1))
     await run_placement(lab)
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))

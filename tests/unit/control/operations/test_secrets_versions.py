@@ -96,8 +96,17 @@ async def test_second_rollback_undoes_the_first(lab: ControlLab) -> None:
         await run_placement(lab)
 
 
-async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab) -> None:
+async def test_secret_keeps_ten_earlier_values_by_default(lab: ControlLab) -> None:
     await lab.create_secret("db", b"1")
+    for number in range(2, 13):
+        await rotate(lab, b"%d" % number)
+        await run_placement(lab)
+    assert get_version_states(lab)[1] == "destroyed"
+    assert read_value(lab, 2) == b"2"
+
+
+async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab) -> None:
+    await lab.create_secret("db", b"1", keep=1)
     with pytest.raises(Conflict, match="no version before"):
         await lab.versions.rollback(lab.context(), "db", Rollback())
     for number in (b"2", b"3"):

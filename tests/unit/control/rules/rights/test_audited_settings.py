@@ -68,12 +68,12 @@ EXCLUDED_FIELDS = {
         "OperatorRecord": "renewed_in",
         "RolloutRecord": "targets finished_at superseded_by reason policy before_version "
         "before_spec_number held_specs canary_passed rested_since back_spec_number steps "
-        "patience_s",
+        "patience_s changes_files",
         "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
         "RotationSchedule": "next_at",
-        "SecretRecord": "next_number other_passwords",
-        "SecretVersion": "warned left_turn taken_back",
-        "ServiceRecord": "spec_number",
+        "SecretRecord": "next_number other_passwords keep_is_default",
+        "SecretVersion": "warned left_turn taken_back has_failed",
+        "ServiceRecord": "spec_number previous_result kept_spec_number is_restored",
         "ServiceSpec": "own_ids",
     },
 }
