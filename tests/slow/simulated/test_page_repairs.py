@@ -78,11 +78,12 @@ def test_list_of_secrets_shows_a_paused_rollout(fail):
     assert '"badge bad">rollout paused<' in draw("/secrets", attention="1")
 
 
-def test_attention_links_to_no_form_that_would_restore_an_earlier_bad_update(fail):
+def test_form_that_attention_links_to_repairs_the_program_after_two_bad_updates(fail):
     trial = fail("update", "process")
     assert trial.run("service update web --secret-add web-v").code == 6
-    assert "rollout rollback" in draw("/")
-    assert not find_repairs()
+    assert find_repairs() == {"/edit/roll-back-service?service=web"}
+    trial.run_ok("service rollback web")
+    assert trial.ask_program() == OLD
 
 
 def test_paused_urgent_rotation_warns_of_the_leaked_password_and_offers_no_way_back(fail):
