@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from strongroom.cluster.cli.shared.changes import Entries, Value
+from strongroom.cluster.client.service_changes import references_of
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.parsing import format_duration
@@ -44,7 +45,7 @@ def list_create_flags(spec: service_specs.ServiceSpec) -> Iterator[str]:
 
     They include the arguments of the service's commands, which may hold a password.
     """
-    for reference in (service_specs.ReferenceDraft(**fields) for fields in spec["references"]):
+    for reference in references_of(spec):
         options = _format_options(reference)
         yield "--config" if reference.config else "--secret"
         yield f"source={reference.source},{options}" if options else reference.source
