@@ -24,7 +24,8 @@ strongroom --context renewed status -q
 
 # secrets
 printf first > password.txt
-strongroom secret create db-password password.txt --label app=web
+# The default of --keep differs between releases, and so would the values that are left.
+strongroom secret create db-password password.txt --label app=web --keep 1
 printf token | strongroom secret create api-token - --label app=web --keep 3 --overlap 10m \
     --expires 2099-01-31 --format json
 strongroom secret create made --generate password --length 40 --rotate-every 30d
@@ -323,7 +324,7 @@ strongroom-agent join --update-address --manager $JOIN --data-dir reserved
 
 # a rollback to a version that the hook has revoked names its repair
 cp -r ../accepted accepted-before
-printf first | strongroom secret create revoked - --generate password --rotate-every 30d --hook party
+printf first | strongroom secret create revoked - --keep 1 --generate password --rotate-every 30d --hook party
 strongroom service create revoked --secret revoked
 strongroom secret rotate revoked --generate --overlap 0s --timeout 90s
 strongroom secret rollback revoked --to 1 --format json

@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from tests.harness.clients.config_readers import build_path_with_compose
-from tests.harness.clusters.running import wait_until
-from tests.harness.release.releases import NEW
+from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 from tests.processes.release.resuming import resume_cluster
 from tests.vectors.saved_clusters import load_cluster
 
@@ -257,3 +257,30 @@ def test_project_that_0_9_0_adopted_needs_no_repair(shop):
     assert shop.adopt("--apply")["result"] == "unchanged"
     assert shop.files() == before
     assert shop.start("blog") == "token-of-the-blog\n"
+
+
+def test_adopt_stores_no_encryption_key_at_a_manager_that_would_keep_one_earlier_value(tmp_path):
+    files = {
+        "compose.yaml": (
+            "services:\n  db:\n    image: postgres\n"
+            '    environment: {POSTGRES_PASSWORD: "${FERNET_KEY:?}"}\n'
+        ),
+        ".env": "FERNET_KEY=only-copy-of-it\n",
+    }
+    project = tmp_path / "shop"
+    project.mkdir()
+    for name, text in files.items():
+        (project / name).write_text(text)
+    with empty_cluster() as cluster:
+        site = ReleaseCluster.initialise(cluster, PREVIOUS, NEW)
+        site.add_agent(PREVIOUS)
+        env = {
+            "PATH": build_path_with_compose(cluster.base),
+            "XDG_CONFIG_HOME": str(site.admin.home),
+        }
+        words = (NEW.program("strongroom"), "compose", "adopt", project, "--apply")
+        done = subprocess.run(words, env=env, capture_output=True, text=True, check=False)
+        assert "earlier release" in done.stderr
+        assert done.returncode == 1
+        assert site.admin.json("secret", "ls") == []
+    assert {path.name: path.read_text() for path in project.iterdir()} == files
