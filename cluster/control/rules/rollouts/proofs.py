@@ -77,8 +77,8 @@ def _crashes(rollout: RolloutRecord, target: RolloutTarget, facts: Facts) -> boo
     status = facts.status.get(task_id(target.service_id, target.node_id))
     if status is None or not status.notice_codes or not find_condition(status).has_crashed:
         return False
-    mounted = ((file.secret_id, file.version) for file in status.mounted)
-    return (rollout.secret_id, rollout.version) in mounted
+    own = (file for file in status.mounted if file.secret_id == rollout.secret_id)
+    return any(file.version == rollout.version for file in own)
 
 
 def _has_crashed_late(
