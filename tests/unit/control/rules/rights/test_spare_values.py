@@ -60,6 +60,10 @@ async def test_project_stores_at_most_eleven_times_its_quota(lab, keep, labels):
 
 @pytest.mark.control("T-104", without="cluster/control/rules/rights/spare_values.py::_count_excess")
 async def test_allowance_is_what_bounds_the_retired_values_of_a_project(lab, monkeypatch):
+    await hoard(lab)
+    assert sum(list_stored_sizes(lab)) <= 11 * QUOTA
+    for stored in list(lab.view.secrets.values()):
+        await lab.secrets.remove(lab.context(), stored.record.name)
     monkeypatch.setattr(spare_values, "_count_excess", lambda *_: 0)
     await hoard(lab)
     assert sum(list_stored_sizes(lab)) > 11 * QUOTA
