@@ -11,7 +11,7 @@ from typing import Final
 from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.control.rules.rights.closed_projects import check_projects_open
 from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
-from strongroom.cluster.control.rules.rights.spare_values import count_bytes
+from strongroom.cluster.control.rules.secrets.spare_values import count_bytes
 from strongroom.cluster.protocol.errors import PermissionDenied, QuotaReached
 from strongroom.cluster.store.indexes import Use, label_of, use_of
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts, affects
-from strongroom.cluster.control.rules.services.verdicts import Holding, find_condition
+from strongroom.cluster.control.rules.secrets.conditions import Holding, find_condition
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.services import task_id
 

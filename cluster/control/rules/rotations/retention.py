@@ -13,10 +13,9 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
-from strongroom.cluster.control.rules.rights import spare_values
 from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations.rotation import needed_by_rotations
-from strongroom.cluster.control.rules.secrets import last_good
+from strongroom.cluster.control.rules.secrets import last_good, spare_values
 from strongroom.cluster.control.rules.secrets.versions import (
     DEFAULT_KEEP,
     RetireResult,

@@ -6,6 +6,8 @@ moment. Each value is a numbered version, and a replaced version stays valid for
     versions        the states of a version, and the changes between them; begin here
     generators      values that the manager makes, so that no person sees them
     references      which services use a secret, and so block its removal
+    spare_values    how many earlier values a project may keep beyond its quota
+    conditions      whether a task works, fails, or holds an old version
     version_uptake  whether a task has switched to a version
     last_good       the last version that worked, which outlasts the failures of newer ones
     ownership       whose services have a say in the rotation of a shared secret

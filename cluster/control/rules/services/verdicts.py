@@ -4,15 +4,15 @@ A task can go wrong in many places: its node, its files, the notification or res
 its health check and its certificate. If each view picked from these by itself, `service ls` could
 count a task as working while `status` reports its crash. So `judge` reads them all, and the lists,
 `status`, the web page, the metrics, rollouts and waiting commands only present its `Verdict`.
-Rules that protect a version or blame a change ask `find_condition`.
+Rules that protect a version or blame a change ask `secrets.conditions`.
 
 Source: docs/how-to/services.md#did-the-change-work.
 """
 
 from collections.abc import Iterator
-from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from strongroom.cluster.control.rules.secrets.conditions import find_doubt
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.task_states import Doubt, NoticeCode, State
@@ -55,55 +55,6 @@ class Verdict(NamedTuple):
         return self.describe(*_FAILURES) if self.problems else ""
 
 
-class Holding(Enum):
-    """Why a task's programs may still use a version that its files have replaced, or should."""
-
-    FILES_FAILED = auto()
-    RESTARTING = auto()
-    NOT_RESTARTED = auto()
-    """A container runs with the old files, because its restart has failed."""
-    ENVIRONMENT = auto()
-    NOT_NOTIFIED = auto()
-    """A signal or an on-change command is under way, or has failed."""
-
-
-_HOLDINGS: Final = {
-    NoticeCode.RESTARTING: Holding.RESTARTING,
-    NoticeCode.NOT_RESTARTED: Holding.NOT_RESTARTED,
-    NoticeCode.OLD_ENVIRONMENT: Holding.ENVIRONMENT,
-    NoticeCode.COMMAND_RUNS: Holding.NOT_NOTIFIED,
-    NoticeCode.SIGNAL_WAITS: Holding.NOT_NOTIFIED,
-    NoticeCode.NOT_NOTIFIED: Holding.NOT_NOTIFIED,
-}
-
-
-class Condition(NamedTuple):
-    """Whether a task works, fails, or holds an old version.
-
-    While a restart or a check is pending, it neither works nor fails. In each case, one of its
-    programs may also hold an old version.
-    """
-
-    works: bool
-    fails: bool
-    """Whether its check fails, or its program has crashed and not worked since."""
-    has_crashed: bool
-    """Whether a restart with its present files has failed."""
-    holds_old: frozenset[Holding]
-
-
-def find_condition(status: TaskStatusRecord, check: Health | None = None) -> Condition:
-    """Return a task's condition by its agent's last report. Only `works` depends on `check`."""
-    codes = status.notice_codes
-    has_crashed = NoticeCode.RESTART_FAILED in codes
-    fails = has_crashed or NoticeCode.NOT_RUN in codes or status.healthy is False
-    works = not fails and _find_doubt(codes, check, status.healthy) is None
-    holds_old = {_HOLDINGS[code] for code in codes if code in _HOLDINGS}
-    if status.error:
-        holds_old.add(Holding.FILES_FAILED)
-    return Condition(works, fails, has_crashed, frozenset(holds_old))
-
-
 def judge(
     status: TaskStatusRecord | None,
     check: Health | None,
@@ -121,7 +72,7 @@ def judge(
     # Nobody runs the check of a node that is down, so its last result says nothing.
     passes = None if node is NodeState.DOWN else report.healthy
     problems = tuple(_find_problems(report, withheld, fails_check=passes is False))
-    doubt = _find_doubt(report.notice_codes, check, passes)
+    doubt = find_doubt(report.notice_codes, check, passes)
     if check is None:
         health = ""
     elif passes is None or report.is_check_skipped:
@@ -157,7 +108,7 @@ def _find_problems(
     if status.certificate_invalid:
         text = "by the node's clock, it has expired or is not valid yet"
         yield Problem(State.CERTIFICATE_INVALID, Code.CERTIFICATE_INVALID, text, "")
-    if status.notice_codes and _find_doubt(status.notice_codes, None, None) is Doubt.NOT_RUN:
+    if status.notice_codes and find_doubt(status.notice_codes, None, None) is Doubt.NOT_RUN:
         yield Problem(State.NOT_RUN, Code.PROGRAM_NOT_RUN, notices.NOT_RUN, "")
 
 
@@ -176,23 +127,6 @@ def _find_program_problem(status: TaskStatusRecord) -> Problem | None:
     return (
         Problem(state, Code.NOTIFICATION_FAILED, "; ".join(errors), errors[0]) if errors else None
     )
-
-
-def _find_doubt(
-    codes: tuple[NoticeCode, ...], check: Health | None, passes: bool | None
-) -> Doubt | None:
-    """Return why a task's program is not known to work, given its notice and its check's result."""
-    if NoticeCode.RESTART_FAILED in codes:
-        return Doubt.RESTART_FAILED
-    if NoticeCode.RESTARTING in codes:
-        return Doubt.RESTARTING
-    # A process check passes from a program's first moment, so only the other checks are proof.
-    is_proven = check is not None and not check.process and passes
-    if NoticeCode.UNPROVEN in codes and not is_proven:
-        return Doubt.UNPROVEN
-    if check is None or passes:
-        return Doubt.NOT_RUN if NoticeCode.NOT_RUN in codes and not is_proven else None
-    return Doubt.CHECK_PENDING if passes is None else Doubt.CHECK_FAILED
 
 
 def judge_task(

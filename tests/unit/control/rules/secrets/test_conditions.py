@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.cluster.control.rules.services.verdicts import Holding, find_condition
+from strongroom.cluster.control.rules.secrets.conditions import Holding, find_condition
 from strongroom.cluster.protocol.task_states import NoticeCode
 from strongroom.cluster.store.records.services import TaskStatusRecord
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from strongroom.cluster.control.operations.projects import Projects
-from strongroom.cluster.control.rules.rights import spare_values
+from strongroom.cluster.control.rules.secrets import spare_values
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft
 from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
@@ -58,7 +58,9 @@ async def test_project_stores_at_most_eleven_times_its_quota(lab, keep, labels):
     assert sum(list_stored_sizes(lab)) <= 11 * QUOTA
 
 
-@pytest.mark.control("T-104", without="cluster/control/rules/rights/spare_values.py::_count_excess")
+@pytest.mark.control(
+    "T-104", without="cluster/control/rules/secrets/spare_values.py::_count_excess"
+)
 async def test_allowance_is_what_bounds_the_retired_values_of_a_project(lab, monkeypatch):
     await hoard(lab)
     assert sum(list_stored_sizes(lab)) <= 11 * QUOTA

@@ -1,0 +1,77 @@
+"""Says whether a task works, fails, or holds an old version. Pure.
+
+Every rule that protects a version or blames a change asks `find_condition`, so that they agree.
+`services.verdicts` adds what people need to see.
+"""
+
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from strongroom.cluster.protocol.task_states import Doubt, NoticeCode
+from strongroom.cluster.store.records.services import Health, TaskStatusRecord
+
+
+class Holding(Enum):
+    """Why a task's programs may still use a version that its files have replaced, or should."""
+
+    FILES_FAILED = auto()
+    RESTARTING = auto()
+    NOT_RESTARTED = auto()
+    """A container runs with the old files, because its restart has failed."""
+    ENVIRONMENT = auto()
+    NOT_NOTIFIED = auto()
+    """A signal or an on-change command is under way, or has failed."""
+
+
+_HOLDINGS: Final = {
+    NoticeCode.RESTARTING: Holding.RESTARTING,
+    NoticeCode.NOT_RESTARTED: Holding.NOT_RESTARTED,
+    NoticeCode.OLD_ENVIRONMENT: Holding.ENVIRONMENT,
+    NoticeCode.COMMAND_RUNS: Holding.NOT_NOTIFIED,
+    NoticeCode.SIGNAL_WAITS: Holding.NOT_NOTIFIED,
+    NoticeCode.NOT_NOTIFIED: Holding.NOT_NOTIFIED,
+}
+
+
+class Condition(NamedTuple):
+    """Whether a task works, fails, or holds an old version.
+
+    While a restart or a check is pending, it neither works nor fails. In each case, one of its
+    programs may also hold an old version.
+    """
+
+    works: bool
+    fails: bool
+    """Whether its check fails, or its program has crashed and not worked since."""
+    has_crashed: bool
+    """Whether a restart with its present files has failed."""
+    holds_old: frozenset[Holding]
+
+
+def find_condition(status: TaskStatusRecord, check: Health | None = None) -> Condition:
+    """Return a task's condition by its agent's last report. Only `works` depends on `check`."""
+    codes = status.notice_codes
+    has_crashed = NoticeCode.RESTART_FAILED in codes
+    fails = has_crashed or NoticeCode.NOT_RUN in codes or status.healthy is False
+    works = not fails and find_doubt(codes, check, status.healthy) is None
+    holds_old = {_HOLDINGS[code] for code in codes if code in _HOLDINGS}
+    if status.error:
+        holds_old.add(Holding.FILES_FAILED)
+    return Condition(works, fails, has_crashed, frozenset(holds_old))
+
+
+def find_doubt(
+    codes: tuple[NoticeCode, ...], check: Health | None, passes: bool | None
+) -> Doubt | None:
+    """Return why a task's program is not known to work, given its notice and its check's result."""
+    if NoticeCode.RESTART_FAILED in codes:
+        return Doubt.RESTART_FAILED
+    if NoticeCode.RESTARTING in codes:
+        return Doubt.RESTARTING
+    # A process check passes from a program's first moment, so only the other checks are proof.
+    is_proven = check is not None and not check.process and passes
+    if NoticeCode.UNPROVEN in codes and not is_proven:
+        return Doubt.UNPROVEN
+    if check is None or passes:
+        return Doubt.NOT_RUN if NoticeCode.NOT_RUN in codes and not is_proven else None
+    return Doubt.CHECK_PENDING if passes is None else Doubt.CHECK_FAILED
