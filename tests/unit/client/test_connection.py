@@ -20,6 +20,7 @@ from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.screen import capture_screen
 from tests.unit.cli.canned import Canned, ReceivedRequest, tls_manager
@@ -227,7 +228,9 @@ def test_client_learns_addresses_of_ready_managers_from_status(
         {"name": "m2", "state": "ready", "leader": False, "api_address": "127.0.0.1:9"},
         {"name": "m3", "state": "joining", "leader": False, "api_address": "127.0.0.1:8"},
     ]
-    manager.on("GET /v1/status", (200, {"managers": managers, "findings": []}))
+    manager.on(
+        "GET /v1/status", (200, {"managers": managers, "findings": [], "format": NEWEST_FORMAT})
+    )
     assert run("status", "-q").code == 0
     assert files.seen("lab").endpoints == (manager.endpoint, "127.0.0.1:9")
 
