@@ -238,6 +238,7 @@ def test_token_written_to_dev_null_prints_a_warning(manager):
 
 
 def test_secret_create_still_starts_its_rotation_hook_when_stdout_is_on_a_full_disk(manager):
+    manager.on("POST /v1/secrets/db/preview", (200, {}))
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     manager.on("POST /v1/secrets/db/rotation", (202, {"name": "db"}))

@@ -206,7 +206,7 @@ SIMULATED = {
         ),
         "context rm default",
         "operator renew admin {here}",  # as advised
-        Unchanged("upgrade finish"),
+        Unchanged("upgrade finish", is_idle=True),
     ),
 }
 

@@ -8,7 +8,7 @@ from argparse import Namespace
 import pytest
 
 from strongroom.agent.mounts import filters
-from strongroom.cluster.client import output
+from strongroom.cluster.client import rollout_report
 from strongroom.cluster.client.rollout_report import list_not_notified
 from strongroom.cluster.features.hook_programs.server import first_line
 from strongroom.cluster.features.ui import pages
@@ -60,7 +60,7 @@ def test_failed_change_quotes_the_error_of_a_node_as_text(admin, change):
 
 
 @pytest.mark.threat("T-222")
-def test_views_of_a_paused_rollout_quote_the_error_but_scripts_get_it_unchanged(admin, monkeypatch):
+def test_views_of_a_paused_rollout_quote_the_error_but_json_has_it_unchanged(admin, monkeypatch):
     printed, errors = admin.run_on_terminal(f"{STAGED} pause")
     assert not shows_command(printed + errors)
     assert re.search(r"(?m)^ +strongroom rollout resume \w+$", errors), "our advice is a command"
@@ -74,8 +74,8 @@ def test_views_of_a_paused_rollout_quote_the_error_but_scripts_get_it_unchanged(
         f"rollout wait {rollout['id']}",
     ):
         assert not shows_command("".join(admin.run_on_terminal(line))), line
-    assert PLANTED in admin.run("rollout", "wait", rollout["id"]).stderr
-    assert PLANTED in admin.ok("service", "ps", "web")
+    assert not shows_command(admin.run("rollout", "wait", rollout["id"]).stderr)
+    assert not shows_command(admin.ok("service", "ps", "web"))
     assert PLANTED in admin.run_on_terminal(f"{inspect} --format json")[0]
 
     form_result = describe_rollout(admin.json(*inspect.split())).text
@@ -94,7 +94,7 @@ def test_views_of_a_paused_rollout_quote_the_error_but_scripts_get_it_unchanged(
 @pytest.mark.control("T-222", without="cluster/protocol/printable.py::quote_as_text")
 def test_template_plants_a_command_in_an_error_only_if_it_is_not_quoted(admin, monkeypatch):
     assert not shows_command(admin.run_on_terminal(ROTATE)[1])
-    monkeypatch.setattr(output, "quote_as_text", str)
+    monkeypatch.setattr(rollout_report, "quote_as_text", str)
     assert shows_command(admin.run_on_terminal(ROTATE)[1])
 
 

@@ -10,7 +10,7 @@ from unittest.mock import ANY
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
+from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, liveness_value
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.control.rules import responses
@@ -66,7 +66,7 @@ async def cluster(
 ) -> AsyncIterator[InitialisedCluster]:
     async with initialise_cluster(tmp_path, clock, seed) as cluster:
         own = cluster.cases.manager_id
-        await cluster.started.engine.campaign(ALIVE_PREFIX + own, own, 5.0)
+        await cluster.started.engine.campaign(ALIVE_PREFIX + own, liveness_value(own), 5.0)
         yield cluster
 
 

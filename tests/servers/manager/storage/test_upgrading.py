@@ -61,7 +61,7 @@ async def make_store_old(manager, engine="sqlite"):
             id=f"t{number}", members={}, groups={}, grants={}, created_at=0.0,
             waiting_groups={"dev": Level.USE},
         )
-        for number in range(15)
+        for number in range(55)
     )  # fmt: skip
     await store.commit(Write(tuple(map(Create, teams))))
     contents = list_contents(manager)
