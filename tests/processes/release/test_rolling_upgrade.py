@@ -216,7 +216,8 @@ def test_no_read_has_failed_and_no_write_was_lost_or_held_up_for_long(upgrade: U
     assert pause_s <= LONGEST_PAUSE_S
     assert stored.keys() <= set(site.admin.ok("secret", "ls", "--quiet").split())
     after = inspect_unchanged_objects(site)
-    assert list(find_regressions(upgrade.before, after, VOLATILE_FIELDS)) == []
+    free = VOLATILE_FIELDS | {"index"}  # the new root key has rewritten every record
+    assert list(find_regressions(upgrade.before, after, free)) == []
     assert site.admin.json("audit", "verify")["whole"]
 
 
