@@ -6,8 +6,8 @@ Such a script reads the secrets only once, when the container starts.
 from pathlib import Path
 
 from strongroom.agent.mounts.erasing import open_at_once
-from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
 from strongroom.cluster.protocol.wire import ServiceAssignment
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE, SHELL_FILE
 
 
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:

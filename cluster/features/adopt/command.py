@@ -83,7 +83,7 @@ from strongroom.cluster.features.adopt.waiting import await_files
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
-from strongroom.cluster.protocol.lockouts import EXEC_FILE
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 
 def run(args: Namespace) -> int:

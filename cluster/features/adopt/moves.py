@@ -14,7 +14,7 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 from msgspec.structs import replace
 
-from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE, SHELL_FILE
 
 RESTART_OPTION: Final = "on-change-restart"
 HOOK_NETWORK: Final = "strongroom-databases"

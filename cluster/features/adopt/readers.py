@@ -23,7 +23,7 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.features.adopt.removal import plan_removal
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credential_name
-from strongroom.cluster.protocol.lockouts import EXEC_FILE
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 _NO_SCRIPT: Final = re.compile(
     r"(?i)\.(?:md|rst|adoc|log|example|sample|dist)$|(?:^|/)(?:node_modules|site-packages)/"

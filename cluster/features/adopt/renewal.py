@@ -38,7 +38,7 @@ from strongroom.cluster.features.adopt.override import (
 from strongroom.cluster.features.adopt.project import Project, Tree, mapping, services_of, words_of
 from strongroom.cluster.features.adopt.scripts import protect_scripts
 from strongroom.cluster.protocol.errors import InvalidRequest
-from strongroom.cluster.protocol.lockouts import EXEC_FILE
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 
 @dataclass(slots=True, repr=False)

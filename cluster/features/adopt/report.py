@@ -27,7 +27,7 @@ from strongroom.cluster.features.adopt.readers import Reader, list_reader_lines
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.imports.patterns import is_credential_name
 from strongroom.cluster.protocol import read_once
-from strongroom.cluster.protocol.lockouts import EXEC_FILE
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 _COLUMNS: Final[Columns[Mapping[str, object]]] = (
     ("SERVICE", itemgetter("service")),

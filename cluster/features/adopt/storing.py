@@ -31,8 +31,8 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.nodes import list_nodes
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
-from strongroom.cluster.protocol.lockouts import EXEC_FILE
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 LABEL: Final = "adopted"
 
