@@ -44,7 +44,7 @@ def add_commands(parser: Parser) -> None:
     ls = verbs.add_parser("ls", help="list projects with their limits and current usage")
     update = verbs.add_parser(
         "update",
-        help="change a project's limits, or close it to other teams' objects",
+        help="change a project's limits",
         description="If a new limit is below the current usage, nothing is removed, but further "
         "growth is refused.",
     )
@@ -58,25 +58,12 @@ def add_commands(parser: Parser) -> None:
                 metavar="N",
                 help=f"maximum number of {words}; `none` for no limit (default for a new project)",
             )
-        entry = verb.add_mutually_exclusive_group()
-        for flag, is_closed, words in (
-            (
-                "--closed",
-                True,
-                (
-                    "only admins, and the teams and deployers that control the project's label, "
-                    "may put it on an object"
-                ),
-            ),
-            (
-                "--open",
-                False,
-                "any deployer may add the project's label (default for a new project)",
-            ),
-        ):
-            entry.add_argument(
-                flag, dest="closed", action="store_const", const=is_closed, help=words
-            )
+        verb.add_argument(
+            "--closed",
+            action="store_const",
+            const=True,
+            help="the default: only the owners of the project's label may put it on an object",
+        )
     rm = verbs.add_parser(
         "rm", help="remove projects; their secrets, configs and services are not removed"
     )
@@ -100,7 +87,7 @@ def _create(args: Namespace) -> None:
         max_secrets=args.max_secrets,
         max_bytes=args.max_bytes,
         max_services=args.max_services,
-        closed=args.closed or None,
+        closed=args.closed,
     ).without_defaults()
     project = connect(args).send(api.create_project(body=draft))
     print_result(args, project, f"project {args.name} created", name=project.get("name"))
@@ -128,10 +115,11 @@ def _usage(used: int, limit: int | None) -> str:
 
 def _update(args: Namespace) -> None:
     limits = api.ProjectLimits(
-        max_secrets=args.max_secrets, max_bytes=args.max_bytes, max_services=args.max_services
-    )
-    if args.closed is not None:
-        limits = api.ProjectLimits(closed=args.closed).over(limits)
+        max_secrets=args.max_secrets,
+        max_bytes=args.max_bytes,
+        max_services=args.max_services,
+        closed=args.closed,
+    ).without_defaults()
     project = connect(args).send(api.update_project(args.name, body=limits))
     print_result(args, project, f"project {args.name} updated", name=project.get("name"))
 

@@ -16,11 +16,7 @@ class ProjectLimits(Body):
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
     closed: bool | None = None
-    """Whether outsiders are prevented from putting the project's label on their objects.
-
-    An outsider is an operator who is not an admin and has no rights to that label. Null leaves the
-    setting unchanged.
-    """
+    """True or null. Every project is closed: only the owners of its label may set that label."""
 
 
 class ProjectDraft(ProjectLimits):
@@ -69,7 +65,7 @@ def list_projects() -> ProjectList:
 
 @operation("PATCH", "/v1/projects/{name}")
 def update_project(name: str, *, body: ProjectLimits) -> Project:
-    """Change a project's quotas or its `closed` setting."""
+    """Change a project's quotas."""
 
 
 @operation("DELETE", "/v1/projects/{name}")

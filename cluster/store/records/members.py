@@ -433,7 +433,4 @@ class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     max_services: int | None = None
     created_at: float
     closed: bool = False
-    """Whether adding the project's label to an object is restricted.
-
-    If so, only admins and operators with rights for that label may add it.
-    """
+    """Not used. Records of format 8 and earlier can have it."""

@@ -5,8 +5,7 @@ the admin who granted them, and restoring a backup can bring back revoked rights
 guard against all three problems.
 
     write_checks            the checks on every write of an operator; begin here
-    closed_projects         who may add objects to a closed project
-    reserved_labels         who may set a label that nodes are reserved for
+    reserved_labels         who owns a label, and which labels nodes are reserved for
     remaining_reach         what a team can still access after it has lost a grant
     record_changes          what a write changes, for the audit log
     audited_settings        the fields that the audit log may show

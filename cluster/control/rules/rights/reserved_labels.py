@@ -1,4 +1,4 @@
-"""Restricts who may use a *reserved label*: a label that nodes are reserved for. Pure.
+"""Finds the *reserved labels*, which nodes are reserved for, and who uses them. Pure.
 
 Anyone who can put such a label on a service can run commands on the reserved nodes. A join token
 can reserve nodes in advance. Its label is restricted at once, so nobody can grab it before the
@@ -12,47 +12,20 @@ from collections.abc import Iterable, Mapping
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
 from strongroom.cluster.control.rules.delivery.restrictions import MANUAL
 from strongroom.cluster.control.rules.secrets.references import find_parties
-from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.view import View
 
 
-def may_give(principal: Principal, label: tuple[str, str]) -> bool:
-    """Return whether an operator is allowed to put the reserved label `label` on a service.
-
-    The operator needs `control` access to the label. A deployer may also use their own labels.
-    """
+def owns_label(principal: Principal, label: tuple[str, str]) -> bool:
+    """Return whether an operator has `control` of a label, or is a deployer with that label."""
     is_own = principal.role is Role.DEPLOYER and label in principal.labels.items()
     return is_own or in_reach(principal, dict([label]), Level.CONTROL)
 
 
-def check_given_labels(
-    view: View,
-    principal: Principal,
-    before: Mapping[str, str],
-    after: Mapping[str, str],
-    now_s: float,
-) -> None:
-    """Check that `principal` may add the new labels of a service.
-
-    `before` and `after` are the service's old and new labels. A label can give access to reserved
-    nodes. Adding such a label raises PermissionDenied unless `may_give` allows it.
-    """
-    foreign = {
-        "=".join(label)
-        for label in after.items() - before.items()
-        if not may_give(principal, label)
-    }
-    if foreign and (reserved := foreign & _reserved_labels(view, now_s)):
-        raise PermissionDenied(
-            f"nodes are reserved for label {min(reserved)}, so only an operator with `control` of "
-            "it gives it to a service; leave it out, or ask an admin"
-        )
-
-
-def _reserved_labels(view: View, now_s: float) -> set[str]:
+def find_reserved_labels(view: View, now_s: float) -> set[str]:
+    """Return the labels that a node or a valid join token is reserved for, as `KEY=VALUE`."""
     nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
     tokens = (stored.record for stored in view.join_tokens.intact())
     valid = (token for token in tokens if token.uses_left > 0 and token.expires_at > now_s)
@@ -64,13 +37,13 @@ def _reserved_labels(view: View, now_s: float) -> set[str]:
 def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
     """Return the names of the services that use one of `labels` without a right to it.
 
-    Such a service is controlled by a team or deployer for whom `may_give` is False. This can happen
+    Such a service is controlled by a team or deployer who does not own the label. This can happen
     because anyone may use a label as a tag until a node is reserved for it. The service could then
     run on the reserved node.
     """
     found: set[str] = set()
     for label in map(label_of, labels):
-        others = [party for party in find_parties(view) if not may_give(party, label)]
+        others = [party for party in find_parties(view) if not owns_label(party, label)]
         for stored in view.services.intact() if others else ():
             carried = stored.record.spec.labels
             if label in carried.items() and any(

@@ -1,4 +1,4 @@
-"""Checks each write by an operator against label ownership, closed projects and quotas. Pure.
+"""Checks each write by an operator against label ownership and quotas. Pure.
 
 The checks examine the records that are about to be written, so they apply to every API operation
 automatically.
@@ -9,20 +9,20 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, Role, in_reach
-from strongroom.cluster.control.rules.rights.closed_projects import check_projects_open
 from strongroom.cluster.control.rules.rights.remaining_reach import record_former_labels
+from strongroom.cluster.control.rules.rights.reserved_labels import find_reserved_labels, owns_label
 from strongroom.cluster.control.rules.secrets.spare_values import count_bytes
 from strongroom.cluster.protocol.errors import PermissionDenied, QuotaReached
 from strongroom.cluster.store.indexes import Use, label_of, use_of
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import (
-    Level,
     OperatorRecord,
     ProjectRecord,
     TeamRecord,
 )
-from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
+from strongroom.cluster.store.records.services import ServiceRecord
+from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import View
 
 _WHAT: Final = {
@@ -33,19 +33,17 @@ _WHAT: Final = {
 
 
 def check_write(
-    view: View, principal: Principal, steps: Sequence[Step]
-) -> tuple[list[Step], list[Require]]:
-    """Check an operator's write `steps` against label ownership, closed projects and quotas.
+    view: View, principal: Principal, steps: Sequence[Step], now_s: float
+) -> list[Step]:
+    """Check an operator's write `steps` against label ownership and quotas.
 
-    Returns the steps to commit, and extra preconditions for the transaction. The returned steps
-    include bookkeeping for quotas, removed labels and memberships. Raises PermissionDenied and
-    QuotaReached.
+    Returns the steps to commit, which include bookkeeping for quotas, removed labels and
+    memberships. Raises PermissionDenied and QuotaReached.
     """
-    check_labels_of_others(view, principal, steps)
-    conditions = check_projects_open(view, principal, steps)
+    check_labels_of_others(view, principal, steps, now_s)
     charged = charge(view, principal, steps)
     former = record_former_labels(view, principal, steps)
-    return [*steps, *charged, *former, *_order_memberships(view, steps)], conditions
+    return [*steps, *charged, *former, *_order_memberships(view, steps)]
 
 
 def _order_memberships(view: View, steps: Sequence[Step]) -> list[Step]:
@@ -179,28 +177,38 @@ def _count(project: ProjectRecord, use: Use, what: str) -> int:
     return count_bytes(project, use) if what == "bytes" else int(getattr(use, what))
 
 
-def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
-    """Raise PermissionDenied if a team member changes a label that belongs to someone else.
+def check_labels_of_others(
+    view: View, principal: Principal, steps: Sequence[Step], now_s: float
+) -> None:
+    """Raise PermissionDenied if a deployer or member changes a label that others own.
 
-    Such a label belongs to a team, deployer or project, and the member lacks `control` of it.
-    Adding it would put the object in that owner's lists, and use up their quota. Removing it could
-    take the object out of a project.
+    A label of a team, deployer or project gives rights. Adding it would pass the object off as that
+    owner's, who might then store a value in it. Removing it would take the object from them, or out
+    of its project. A reserved label lets a service run commands on the reserved nodes.
 
-    Only operators with the role `member` are checked. Deleting an object does not count as removing
-    its labels.
+    Only changes are checked, so an object keeps the labels that it has. Deleting an object does not
+    count as removing its labels.
     """
-    if principal.role is not Role.MEMBER:
+    if principal.role not in {Role.DEPLOYER, Role.MEMBER}:
         return
     for step in steps:
-        if isinstance(step, Remove):
+        if not isinstance(step, Create | Replace):
             continue
-        changed: set[tuple[str, str]] = set()
-        for record, _sign in list_count_changes(step):
-            changed ^= set(use_of(record)[0].items())
-        for label in sorted(changed):
-            if view.gives_rights(label) and not in_reach(principal, dict([label]), Level.CONTROL):
-                text = "=".join(label)
-                raise PermissionDenied(
-                    f"label {text} belongs to a team, deployer or project; only who has `control` "
-                    "of it sets or removes it"
-                )
+        before = use_of(step.stored.record if isinstance(step, Replace) else None)[0].items()
+        after = use_of(step.record)[0].items()
+        foreign = sorted(label for label in before ^ after if not owns_label(principal, label))
+        is_placed = bool(foreign) and isinstance(step.record, ServiceRecord)
+        reserved = find_reserved_labels(view, now_s) if is_placed else ()
+        for label in foreign:
+            text, is_added = "=".join(label), label in after
+            if is_added and text in reserved:
+                cause = f"nodes are reserved for label {text}"
+            elif view.gives_rights(label):
+                cause = f"label {text} belongs to a team, deployer or project"
+            else:
+                continue
+            change, way_on = ("set", "leave it out") if is_added else ("remove", "keep it")
+            raise PermissionDenied(
+                f"{cause}, so only an operator with `control` of it may {change} it; {way_on}, or "
+                "ask an admin"
+            )

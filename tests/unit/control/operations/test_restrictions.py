@@ -3,9 +3,9 @@
 import pytest
 
 from strongroom.cluster.control.callers import grants_of
-from strongroom.cluster.control.operations import services as service_operations
 from strongroom.cluster.control.operations.restrictions import Restrictions
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.control.rules.rights.reserved_labels import advise_on_shared_nodes
 from strongroom.cluster.pki import csr
 from strongroom.cluster.protocol.api.labels import LabelChange
@@ -142,7 +142,7 @@ async def test_permission_to_use_a_secret_does_not_allow_changing_node_restricti
 
 @pytest.mark.threat("T-141")
 @pytest.mark.control(
-    "T-141", without="cluster/control/rules/rights/reserved_labels.py::check_given_labels"
+    "T-141", without="cluster/control/rules/rights/write_checks.py::check_labels_of_others"
 )
 async def test_labelling_a_service_for_reserved_nodes_is_refused_without_control_permission(
     lab, monkeypatch
@@ -164,7 +164,7 @@ async def test_labelling_a_service_for_reserved_nodes_is_refused_without_control
         ):
             with pytest.raises(PermissionDenied, match="nodes are reserved for label zone=pci"):
                 await attempt(lab.context(who))
-    monkeypatch.setattr(service_operations, "check_given_labels", lambda *_: None)
+    monkeypatch.setattr(write_checks, "check_labels_of_others", lambda *_: None)
     draft = build_service_draft("old", labels=tagged, is_global=True)
     await lab.services.update(lab.context(DEPLOYER), "old", draft)
     assert "prod" in await place_service(lab, "old")

@@ -162,9 +162,9 @@ async def test_member_cannot_add_a_label_of_another_team_or_remove_the_label_of_
         OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)
     )
     for labels in (SHARED, zone):
-        with pytest.raises(PermissionDenied, match="only who has `control` of it"):
+        with pytest.raises(PermissionDenied, match="only an operator with `control` of it"):
             await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add=labels))
-        with pytest.raises(PermissionDenied, match="only who has `control` of it"):
+        with pytest.raises(PermissionDenied, match="only an operator with `control` of it"):
             await lab.services.create(
                 lab.context(ann), build_service_draft("web", labels={**BLUE, **labels})
             )

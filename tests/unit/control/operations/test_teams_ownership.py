@@ -1,4 +1,4 @@
-"""Tests who may add objects to a project (a label with quotas), and which objects a team still
+"""Tests who may set a label that gives rights or has a quota, and which objects a team still
 controls after it loses access to a label.
 """
 
@@ -18,6 +18,7 @@ from strongroom.cluster.protocol.api.rotations import RotationDraft
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import (
     Conflict,
+    InvalidRequest,
     PermissionDenied,
     QuotaReached,
     SecretInUse,
@@ -57,61 +58,96 @@ async def update_team(lab, **fields):
     return result.body.get("still_reached", [])
 
 
-@pytest.mark.threat("T-147")
-async def test_outsider_cannot_add_objects_to_a_closed_project(lab: ControlLab):
-    await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
-    await lab.services.create(
-        build_context(lab, "ci"), build_service_draft("web", labels=SHOP | BLUE, uid=None)
-    )
+async def plant(lab, monkeypatch, *creations):
+    """Create objects as the deployer `ci`, as if their labels had no owner yet."""
+    with monkeypatch.context() as patch:
+        patch.setattr(write_checks, "check_labels_of_others", lambda *_: None)
+        for create in creations:
+            await create(build_context(lab, "ci"))
+
+
+@pytest.mark.threat("T-103", "T-147")
+@pytest.mark.parametrize("owner", ["team", "deployer", "project"])
+async def test_deployer_cannot_set_a_label_that_others_own(lab: ControlLab, owner):
+    foreign = {"team": {"env": "shared"}, "deployer": PROD, "project": {"tier": "free"}}[owner]
+    ci, both = build_context(lab, "ci"), SHOP | foreign
+    await lab.secrets.create(ci, "own", SHOP | {"any": "tag"}, VALUE)
+    await lab.create_service("web", labels=both, uid=None)
     await lab.services.update(
-        build_context(lab, "ci"), "web", build_service_draft("web", labels=SHOP, uid=None)
+        lab.context(), "web", build_service_draft("web", labels=SHOP, uid=None)
     )
-    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
-    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(max_secrets=5))
+    await update_team(lab, grants={"env=shared": "use"})
+    await Projects(lab.requests).create(
+        lab.context(), ProjectDraft(name="free", label={"tier": "free"})
+    )
     for refused in (
-        lambda ci: lab.secrets.create(ci, "new", SHOP | BLUE, VALUE),
-        lambda ci: lab.configs.create(ci, "new", SHOP | BLUE, VALUE),
-        lambda ci: lab.secrets.set_labels(ci, "own", LabelChange(add=BLUE)),
-        lambda ci: lab.services.create(
-            ci, build_service_draft("new", labels=SHOP | BLUE, uid=None)
-        ),
+        lambda ci: lab.secrets.create(ci, "new", both, VALUE),
+        lambda ci: lab.configs.create(ci, "new", both, VALUE),
+        lambda ci: lab.secrets.set_labels(ci, "own", LabelChange(add=foreign)),
+        lambda ci: lab.services.create(ci, build_service_draft("new", labels=both, uid=None)),
         lambda ci: lab.services.update(
-            ci, "web", build_service_draft("web", labels=SHOP | BLUE, uid=None)
+            ci, "web", build_service_draft("web", labels=both, uid=None)
         ),
         lambda ci: lab.services.rollback(ci, "web"),
     ):
-        with pytest.raises(PermissionDenied, match="team=blue belongs to a closed project"):
+        with pytest.raises(PermissionDenied, match=r"belongs to a team, .* may set it"):
             await refused(build_context(lab, "ci"))
+
+
+async def test_owners_of_a_label_can_set_it(lab: ControlLab):
     await lab.secrets.create(build_context(lab, "ann"), "anns", BLUE, VALUE)
     await lab.secrets.create(build_context(lab, "blue-ci"), "deployed", BLUE | PROD, VALUE)
-    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=False))
-    await lab.secrets.set_labels(build_context(lab, "ci"), "own", LabelChange(add=BLUE))
+    await update_team(lab, members={"ci": "control"})
+    await lab.secrets.create(build_context(lab, "ci"), "joint", BLUE | SHOP, VALUE)
+    (project,) = Projects(lab.requests).list(lab.context().principal)["projects"]
+    assert project["secrets"] == 3
+
+
+async def test_deployer_can_change_an_object_that_keeps_a_label_of_others(lab: ControlLab):
+    await lab.create_secret("db", **SHOP, **BLUE)
+    await lab.create_service("web", labels=SHOP | BLUE, uid=None)
+    await lab.secrets.rotate(build_context(lab, "ci"), "db", SecretBytes(b"new"))
+    await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(add={"any": "tag"}))
+    with pytest.raises(PermissionDenied, match="may remove it; keep it"):
+        await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(remove=["team"]))
+    draft = build_service_draft("web", "db", labels=SHOP | BLUE, uid=None)
+    await lab.services.update(build_context(lab, "ci"), "web", draft)
+    assert lab.view.secret_by_name("db").record.labels == SHOP | BLUE | {"any": "tag"}
+
+
+async def test_project_cannot_be_opened(lab: ControlLab):
+    projects = Projects(lab.requests)
+    assert (await projects.update(lab.context(), "blue", ProjectLimits(closed=True))).body["closed"]
+    with pytest.raises(InvalidRequest, match="give a team `control` of the label"):
+        await projects.update(lab.context(), "blue", ProjectLimits(closed=False))
 
 
 @pytest.mark.control(
-    "T-147", without="cluster/control/rules/rights/closed_projects.py::check_projects_open"
+    "T-147", without="cluster/control/rules/rights/write_checks.py::check_labels_of_others"
 )
-async def test_closed_project_check_is_what_stops_outsiders_from_using_up_a_project_quota(
-    lab, monkeypatch
-):
-    await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
+async def test_label_check_is_what_stops_outsiders_from_using_up_a_project_quota(lab, monkeypatch):
+    def fill(ci):
+        return lab.secrets.create(ci, "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
+
     with pytest.raises(PermissionDenied):
-        await lab.secrets.create(build_context(lab, "ci"), "planted", SHOP | BLUE, VALUE)
-    monkeypatch.setattr(write_checks, "check_projects_open", lambda *_: [])
-    await lab.secrets.create(
-        build_context(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100)
-    )
+        await fill(build_context(lab, "ci"))
+    await plant(lab, monkeypatch, fill)
     with pytest.raises(QuotaReached):
         await lab.secrets.create(build_context(lab, "ann"), "own", BLUE, VALUE)
 
 
 @pytest.mark.threat("T-147")
-async def test_team_can_remove_objects_of_outsiders_that_count_against_its_quota(lab: ControlLab):
-    for name in ("idle", "used"):
-        await lab.secrets.create(build_context(lab, "ci"), name, SHOP | BLUE, VALUE)
-    await lab.configs.create(build_context(lab, "ci"), "conf", SHOP | BLUE, VALUE)
-    await lab.services.create(
-        build_context(lab, "ci"), build_service_draft("in", "used", labels=SHOP | BLUE, uid=None)
+async def test_team_can_remove_objects_of_outsiders_that_count_against_its_quota(lab, monkeypatch):
+    both = SHOP | BLUE
+    await plant(
+        lab,
+        monkeypatch,
+        lambda ci: lab.secrets.create(ci, "idle", both, VALUE),
+        lambda ci: lab.secrets.create(ci, "used", both, VALUE),
+        lambda ci: lab.configs.create(ci, "conf", both, VALUE),
+        lambda ci: lab.services.create(
+            ci, build_service_draft("in", "used", labels=both, uid=None)
+        ),
     )
     await lab.services.create(
         build_context(lab, "ci"), build_service_draft("out", "used", labels=SHOP, uid=None)

@@ -130,13 +130,12 @@ async def test_duplicate_or_invalid_project_is_refused(
 async def test_deployer_sees_only_the_project_quotas_that_apply_to_their_labels(lab: ControlLab):
     projects = await create_project(lab, secrets=1)
     await projects.create(
-        lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_secrets=0)
+        lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_bytes=1)
     )
+    await lab.create_secret("db", b"x", **RED, cost="blue")
     narrow = build_operator("nat", Role.DEPLOYER, team="red", env="prod")
     for principal in (DEPLOYER, narrow):
         assert [shown["name"] for shown in projects.list(principal)["projects"]] == ["reds"]
     with pytest.raises(QuotaReached, match="cost=blue has a project") as refused:
-        await lab.secrets.create(
-            lab.context(DEPLOYER), "new", {**RED, "cost": "blue"}, SecretBytes(b"x")
-        )
+        await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(b"longer"))
     assert "shared-cost" not in refused.value.message
