@@ -9,6 +9,8 @@ container's `State.Error`, until a start succeeds. Containers without such an er
 `docker stop` has no effect on a blocked container. Remove the container if the agent should not
 start it.
 
+A start gives a container new namespaces, so its sidecars are restarted too (see `sidecars.py`).
+
 Background tasks send all requests to Docker, so the agent's main loop never waits for Docker.
 They poll only while there is a problem, because each request would wake a socket-activated
 Docker daemon.
@@ -27,6 +29,8 @@ import structlog
 from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK, Admission
 from strongroom.agent.features.volume_plugin.engine import JOINED, Engine, ListedContainer
 from strongroom.agent.features.volume_plugin.local_volumes import describe_replaced
+from strongroom.agent.features.volume_plugin.restarts import Restarts
+from strongroom.agent.features.volume_plugin.sidecars import Member, fetch_all_sidecars
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
 from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, BlockedContainer, EngineReport
@@ -57,6 +61,8 @@ _NETWORK_ERROR: Final = "cannot join network"
 class _Hold:
     """Why one container is on hold (blocked), and when the agent may next try to start it."""
 
+    volume: str
+    """A volume of the container, or of the one whose network it has joined."""
     causes: tuple[BlockedContainer, ...] = ()
     """Why the container is blocked: one entry for each volume that it waits for."""
     retry_at_s: float = 0.0
@@ -75,6 +81,7 @@ class BlockedContainers:
         admission: Admission,
         engine: Engine | None,
         now_s: Callable[[], float],
+        restarts: Restarts,
     ) -> None:
         """Set up the tracking of blocked containers.
 
@@ -85,6 +92,9 @@ class BlockedContainers:
         self._admission = admission
         self._engine = engine
         self._now_s = now_s
+        self._restarts = restarts
+        self._sidecars: list[Member] | None = None
+        """All sidecars on the machine, once the current check of all containers has needed them."""
         self._holds: dict[str, _Hold] = {}
         """The state of each blocked container, keyed by container id."""
         self._refused: set[str] = set()
@@ -212,6 +222,7 @@ class BlockedContainers:
             if name in self._local
         }
         self._refused.clear()
+        self._sidecars = None
         stopped = [entry for entry in reversed(listed) if entry.state in _NOT_RUNNING]
         self._holds = {
             entry.id: self._holds[entry.id] for entry in stopped if entry.id in self._holds
@@ -249,7 +260,9 @@ class BlockedContainers:
             if is_known and not self._holds[container.id].has_failed:
                 del self._holds[container.id]  # a person's start has failed, and told them why
             return
-        hold = self._holds.setdefault(container.id, _Hold())
+        if not is_known:
+            self._holds[container.id] = _Hold(owner_hold.volume if owner_hold else volumes[0].name)
+        hold = self._holds[container.id]
         causes = [
             BlockedContainer(container.name, volume.name, volume.service, reason)
             for volume in volumes
@@ -283,13 +296,13 @@ class BlockedContainers:
             return
         hold.has_renewed_error = True
         with suppress(ClusterError):
-            await engine.start_container(container.id)
+            await self._start_with_sidecars(engine, container.id, hold)
 
     async def _start(
         self, engine: Engine, container: ListedContainer, hold: _Hold, volumes: Iterable[Volume]
     ) -> None:
         try:
-            await engine.start_container(container.id)
+            await self._start_with_sidecars(engine, container.id, hold)
         except NotFound:
             raise
         except ClusterError as error:
@@ -305,6 +318,17 @@ class BlockedContainers:
             return
         log.info("container.started", container=container.name)
         hold.causes = ()  # the next check removes it; those that use its network follow before
+
+    async def _start_with_sidecars(self, engine: Engine, container_id: str, hold: _Hold) -> None:
+        if self._sidecars is None:
+            self._sidecars = await fetch_all_sidecars(engine)
+        sidecars = [
+            member
+            for member in self._sidecars
+            if member.depends_on(container_id)
+            and (member.container.is_running or _has_failed_to_join(member.container.state.error))
+        ]
+        await self._restarts.start_container(engine, hold.volume, container_id, sidecars)
 
     def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
         """Return {volume name: file name} for the files that Docker's `error` says are missing.
@@ -340,6 +364,14 @@ def _restate(
     return tuple(
         BlockedContainer(container.name, cause.volume, cause.service, reason) for cause in causes
     )
+
+
+def _has_failed_to_join(error: str) -> bool:
+    """Return whether a start failed for lack of another container's IPC or pid namespace.
+
+    A container that lacks the network is not meant, because it counts as blocked itself.
+    """
+    return re.search(r"join (IPC|PID)\b", error) is not None
 
 
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:

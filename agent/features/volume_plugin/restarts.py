@@ -5,6 +5,10 @@ The volume option `on-change-restart` turns this on.
 A pending restart is dropped if the container stops, because Docker's restart request would start
 the container again. It is also dropped if somebody else restarts the container.
 
+Many programs abandon their work at a second stop signal. So a request without a response is not
+repeated within the container's grace period, not even by the agent's next run. A one-off container
+is never restarted, because that would repeat its command.
+
 A restart cuts off the container's sidecars (see `sidecars.py`), so their restarts are saved as
 pending before it begins. Each volume has its own task, but a container's restart first carries out
 the pending restarts of the containers that it has joined, and counts for all volumes. So one change
@@ -21,7 +25,7 @@ from weakref import WeakValueDictionary
 import structlog
 
 from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK
-from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
+from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine, InspectedContainer
 from strongroom.agent.features.volume_plugin.restarted import RestartedContainers
 from strongroom.agent.features.volume_plugin.running import Run
 from strongroom.agent.features.volume_plugin.sidecars import Member, fetch_member, fetch_sidecars
@@ -37,6 +41,7 @@ T = TypeVar("T")
 
 FIRST_PAUSE_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 300.0
+ONE_OFF_RUNS: Final = "a one-off container started with the old files, and is not restarted"
 _MOST_NAMED: Final = 3
 _NO_ENGINE_SOCKET: Final = "the agent may not restart containers; start it with --engine-socket"
 
@@ -47,6 +52,13 @@ class _Retry(NamedTuple):
     due_s: float = 0.0
     is_for_new_change: bool = False
     """Whether the files have changed again since the failure, so that a rollout must wait."""
+
+
+class _Stop(NamedTuple):
+    """A restart request without a response, on which Docker may still be acting."""
+
+    pid: int
+    until_s: float
 
 
 class Restarts:
@@ -76,6 +88,11 @@ class Restarts:
         self._sidecars_file = run_dir / "volume-sidecars.json"
         self._sidecars = load_state(self._sidecars_file, dict[str, set[str]]) or {}
         """For each volume name, the ids of the sidecars that its restarts may have cut off."""
+        self._stops_file = run_dir / "volume-stops.json"
+        self._stops = load_state(self._stops_file, dict[str, _Stop]) or {}
+        """The requests without a response, keyed by container id."""
+        self._one_off: set[str] = set()
+        """The ids of the one-off containers in `_owed`, which stay there until they end."""
         self._retries = dict.fromkeys(
             [*self._owed, *self._sidecars], _Retry("the agent was stopped, and tries again")
         )
@@ -98,9 +115,23 @@ class Restarts:
 
     def start_due(self) -> None:
         """Start a background task for each volume whose container restarts are due."""
-        for name in {*self._owed, *self._sidecars} - self._tasks.keys():
+        for name in filter(self._get_pending, {*self._owed, *self._sidecars} - self._tasks.keys()):
             if name not in self._retries or self._now_s() >= self._retries[name].due_s:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
+
+    async def start_container(
+        self, engine: Engine, name: str, container_id: str, sidecars: Collection[Member]
+    ) -> None:
+        """Start a container that has waited for volume `name`, and then restart its `sidecars`.
+
+        Raises ClusterError if the start fails. The running sidecars then wait for a later start.
+        """
+        async with self._locks.setdefault(container_id, asyncio.Lock()):
+            running = {other.container.id for other in sidecars if other.container.is_running}
+            self._add_sidecars([name], running)
+            await engine.start_container(container_id)
+            self._add_sidecars([name], {other.container.id for other in sidecars})
+        self.start_due()
 
     def note_running(self, name: str, runs: Collection[Run]) -> None:
         """Record that only the containers in `runs` are still running with volume `name`.
@@ -140,6 +171,9 @@ class Restarts:
             # How a container ends for a restart says nothing about the new files.
             if service not in restarting:
                 yield service, notice
+        for name in self._owed.keys() & known.keys():
+            if any(container_id in self._one_off for container_id, _ in self._owed[name]):
+                yield known[name].service, ONE_OFF_RUNS
         yield from ((known[name].service, NOT_RESTARTED) for name in self._retries if name in known)
 
     def cancel(self) -> None:
@@ -164,8 +198,11 @@ class Restarts:
             last = self._retries.get(name, _Retry(""))
             if reason != last.reason:
                 log.warning("volume.not_notified", volume=name, reason=reason)
-            # A sidecar does not work while it waits, so its pause does not grow.
-            longest_s = LONGEST_PAUSE_S if name in self._owed else FIRST_PAUSE_S
+            # A sidecar does not work while it waits, so its pause does not grow. Neither does it
+            # while a container may be stopping, because its sidecars must follow soon.
+            owed = {container_id for container_id, _ in self.get_owed(name)} - self._one_off
+            is_calm = owed and not owed & self._stops.keys()
+            longest_s = LONGEST_PAUSE_S if is_calm else FIRST_PAUSE_S
             pause_s = min(2 * last.pause_s or FIRST_PAUSE_S, longest_s)
             self._retries[name] = _Retry(reason, pause_s, self._now_s() + pause_s)
         self._on_change()
@@ -205,9 +242,17 @@ class Restarts:
         member = await fetch_member(engine, container_id)
         container, runs = member.container, self._find_outdated_runs(container_id)
         names = self._list_volumes_owing(container_id)
+        if runs and container.is_one_off:
+            owed_ids = {run[0] for owed in self._owed.values() for run in owed}
+            self._one_off = self._one_off & owed_ids | {container_id}
+            for name in names:  # drops the volume's retry, if nothing else is pending
+                self._set_sidecars(name, self._sidecars.get(name, set()) - {container_id})
+            return
         if runs and not container.is_running:
             raise Conflict(f"the engine lists it as {container.state.status}")
         if runs or (names and member.is_cut_off()):
+            if self._is_stopping(container):
+                raise Conflict("it was asked to stop, and its grace period has not ended")
             if not runs and container.is_running and not member.can_start:
                 raise Conflict("it has joined a container that does not run")
             self._add_sidecars(names, sidecars)
@@ -227,7 +272,7 @@ class Restarts:
         """
         container_id, is_down = member.container.id, False
         try:
-            await engine.restart_container(container_id)
+            await self._request_restart(engine, member.container)
             log.info("volume.container_restarted", volume=names[0], container=container_id)
         except ClusterError as error:
             if runs & self._find_outdated_runs(container_id):
@@ -246,13 +291,38 @@ class Restarts:
                 engine, volume, container_id, is_sidecar="pid" in member.joined, is_down=is_down
             )
 
+    async def _request_restart(self, engine: Engine, container: InspectedContainer) -> None:
+        """Ask Docker for a restart, and remember the request until it has a response."""
+        timeout_s = container.restart_timeout_s
+        self._set_stop(container.id, _Stop(container.state.pid, self._now_s() + timeout_s))
+        try:
+            await engine.restart_container(container.id, timeout_s)
+        except (Conflict, NotFound):
+            self._set_stop(container.id, None)
+            raise
+        self._set_stop(container.id, None)
+
+    def _is_stopping(self, container: InspectedContainer) -> bool:
+        """Return whether Docker may still be stopping this run of a container at our request."""
+        stop = self._stops.get(container.id)
+        if stop is None or not container.is_running:
+            return False
+        return stop.pid == container.state.pid and self._now_s() < stop.until_s
+
+    def _set_stop(self, container_id: str, stop: _Stop | None) -> None:
+        now_s = self._now_s()
+        stops = self._stops | {container_id: stop}
+        self._stops = {i: kept for i, kept in stops.items() if kept and now_s < kept.until_s}
+        save_state(self._stops_file, self._stops)
+
     async def _reconnect_sidecars(self, engine: Engine, name: str, container_id: str) -> None:
         self._add_sidecars([name], await fetch_sidecars(engine, container_id))
         self.start_due()
 
     def _get_pending(self, name: str) -> set[str]:
         """Return the ids of the containers and sidecars to which volume `name` owes a restart."""
-        return {run[0] for run in self.get_owed(name)}.union(self._sidecars.get(name, ()))
+        owed = {run[0] for run in self.get_owed(name)} - self._one_off
+        return owed.union(self._sidecars.get(name, ()))
 
     def _list_volumes_owing(self, container_id: str) -> list[str]:
         names = sorted({*self._owed, *self._sidecars})
@@ -271,7 +341,7 @@ class Restarts:
         """Return the running containers of volume `name` that need a restart, oldest first."""
         runs = [container.run for container in self._volumes.containers(name)]
         self.note_running(name, runs)
-        return [run for run in runs if run in self.get_owed(name)]
+        return [run for run in runs if run in self.get_owed(name) and run[0] not in self._one_off]
 
     def _add_sidecars(self, names: list[str], sidecars: set[str]) -> None:
         for sidecar in sidecars:

@@ -8,8 +8,10 @@ A container that has itself joined a namespace, or uses the host's, returns to t
 Its restart costs the others there nothing.
 """
 
+import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from strongroom.agent.features.volume_plugin.engine import (
     JOINED,
@@ -19,7 +21,9 @@ from strongroom.agent.features.volume_plugin.engine import (
     InspectedContainer,
 )
 from strongroom.agent.features.volume_plugin.running import find_sharing, is_same_namespace
-from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.protocol.errors import ClusterError, NotFound
+
+_INSPECTIONS_AT_ONCE: Final = 16
 
 
 @dataclass(slots=True)
@@ -103,3 +107,23 @@ async def fetch_sidecars(engine: Engine, container_id: str) -> set[str]:
                 if member.depends_on(container_id) and not member.container.is_one_off:
                     sidecars.add(listed.id)
     return sidecars
+
+
+async def fetch_all_sidecars(engine: Engine) -> list[Member]:
+    """Return the running and stopped containers that have joined another, except one-off ones.
+
+    Once a container has stopped, /proc no longer shows who had joined it, so every container is
+    inspected. Those that do not respond are left out.
+    """
+    slots = asyncio.Semaphore(_INSPECTIONS_AT_ONCE)
+
+    async def fetch(container_id: str) -> Member | None:
+        async with slots:
+            with suppress(ClusterError):
+                return await fetch_member(engine, container_id)
+        return None
+
+    members = await asyncio.gather(*(fetch(listed.id) for listed in await engine.list_containers()))
+    return [
+        member for member in members if member and member.joined and not member.container.is_one_off
+    ]

@@ -1,4 +1,4 @@
-"""A fake Docker API for `--engine-socket` that lists, inspects and starts containers."""
+"""A fake Docker API for `--engine-socket` that lists, inspects and (re)starts containers."""
 
 import asyncio
 import json
@@ -18,10 +18,11 @@ class Container:
     error: str = ""
     labels: dict[str, str] = field(default_factory=dict)
     network_mode: str = "default"
+    ipc_mode: str = "private"
     breaks: str = ""
     """The error with which the container fails to start after its volumes are mounted."""
     starts: int = 0
-    """How often the agent has asked to start this container."""
+    """How often the agent has asked to start or restart this container."""
 
 
 @dataclass
@@ -74,12 +75,14 @@ class FakeEngine:
             self.lists += 1
             return 200, [_build_list_entry(listed) for listed in reversed(self.containers.values())]
         container = self.containers[name]
-        if verb == "start":
+        if verb in {"start", "restart"}:
             container.starts += 1
             await self.start(container)
             return (500, {"message": container.error}) if container.error else (200, {})
         state = {"Status": container.status, "Error": container.error}
-        return 200, {"Id": name, "State": state, "Config": {"Labels": container.labels}}
+        modes = {"NetworkMode": container.network_mode, "IpcMode": container.ipc_mode}
+        config = {"Labels": container.labels}
+        return 200, {"Id": name, "State": state, "Config": config, "HostConfig": modes}
 
 
 def _build_list_entry(container: Container) -> dict[str, object]:

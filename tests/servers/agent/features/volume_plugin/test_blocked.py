@@ -179,6 +179,30 @@ async def test_agent_starts_only_containers_that_failed_to_mount_a_strongroom_vo
         await poll_until(lambda: engine.containers["broken"].status == "running")
 
 
+async def test_agent_restarts_the_sidecars_of_a_container_that_it_starts(config, manager, engine):
+    def add(name: str, status: str = "running", **fields):
+        return engine.add(name, volumes=(), status=status, **fields)
+
+    db, joined = engine.add("db"), "container:db"
+    sidecars = [
+        add("client", network_mode=joined),
+        add("memory", ipc_mode=joined),
+        add("failed", "exited", ipc_mode=joined, error="failed to join IPC namespace"),
+    ]
+    others = [
+        add("unrelated"),
+        add("stopped", "exited", ipc_mode=joined),
+        add("job", network_mode=joined, labels={"com.docker.compose.oneoff": "True"}),
+    ]
+    async with run_agent(config):
+        await create_volume(config, wait="0")
+        await engine.start(db)
+        await assign(manager, RED)
+        await poll_until(lambda: all(container.starts for container in sidecars))
+    assert [container.starts for container in (db, *sidecars)] == [1] * 4
+    assert [container.name for container in others if container.starts] == []
+
+
 async def test_agent_retries_container_that_failed_to_start_because_volume_plugin_was_missing(
     config, engine
 ):

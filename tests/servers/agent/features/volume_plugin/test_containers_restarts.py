@@ -11,12 +11,14 @@ import pytest
 from strongroom.agent.features.volume_plugin import restarted
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.engine import (
+    START_TIMEOUT_S,
     ContainerConfig,
     ContainerState,
     HostConfig,
     InspectedContainer,
     ListedContainer,
 )
+from strongroom.agent.features.volume_plugin.restarts import ONE_OFF_RUNS
 from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
@@ -64,6 +66,9 @@ class Node:
         self.removed: set[str] = set()
         self.modes: dict[str, HostConfig] = {}
         self.one_off: set[str] = set()
+        self.grace_s: int | None = None
+        self.requests: list[tuple[str, float]] = []
+        """The container and the timeout of each restart request."""
         self.now_s = 0.0
         self.attempts_s: list[float] = []
         self.on_inspect = self.on_restart = lambda _name: None
@@ -72,11 +77,12 @@ class Node:
         self.on_inspect(name)
         if name in self.removed:
             raise NotFound("no such container")
-        config = ContainerConfig(stdin_once=name in self.one_off)
+        config = ContainerConfig(stdin_once=name in self.one_off, stop_timeout=self.grace_s)
         modes = self.modes.get(name, HostConfig())
         return InspectedContainer(name, self.get_state(name), config, host_config=modes)
 
-    async def restart_container(self, name: str) -> None:
+    async def restart_container(self, name: str, timeout_s: float) -> None:
+        self.requests.append((name, timeout_s))
         self.on_restart(name)
         self.restarted.append(name)
         if name in self.pids:
@@ -153,6 +159,11 @@ def node(tmp_path) -> Node:
 
 def refuse_a(name: str) -> None:
     if name == "a":
+        raise Conflict("cannot kill it")
+
+
+def ignore_a(name: str) -> None:
+    if name == "a":
         raise Unavailable("no response")
 
 
@@ -185,13 +196,68 @@ async def test_failed_container_restart_is_retried_with_backoff(node) -> None:
         await node.wait(1000)
         pauses_s = [later - earlier for earlier, later in pairwise(node.attempts_s)]
         assert pauses_s == [5, 10, 20, 40, 80, 160, 300, 300]
-        assert node.get_error() == "container a was not restarted: no response"
+        assert node.get_error() == "container a was not restarted: cannot kill it"
         assert node.owes_restart()
         node.on_restart = lambda _: None
         await node.wait(1000)
         assert node.get_error() == ""
         assert node.owes_restart() is False
     assert node.restarted == ["b", "c", "a"]
+
+
+@pytest.mark.parametrize(("grace_s", "needed_s"), [(None, 10), (0, 0), (300, 300), (-1, 10**7)])
+async def test_restart_request_outlasts_the_grace_period_of_the_container(node, grace_s, needed_s):
+    node.grace_s = grace_s
+    async with node.run_agent():
+        await node.change_files()
+    assert node.requests[0][1] >= needed_s + START_TIMEOUT_S
+
+
+async def test_request_without_response_is_repeated_only_after_the_grace_period(node) -> None:
+    node.grace_s, node.on_restart = 300, ignore_a
+    async with node.run_agent():
+        await node.change_files()
+        node.on_restart = lambda _: None
+        await node.wait(100)
+        await node.change_files()
+        await node.wait(200)
+        assert [name for name, _ in node.requests].count("a") == 1
+        assert node.owes_restart()
+        await node.wait(100)
+    assert node.restarted.count("a") == 1
+
+
+async def test_next_agent_does_not_ask_a_stopping_container_again_and_restarts_its_sidecar(node):
+    def stop_agent(_: str) -> None:
+        raise asyncio.CancelledError
+
+    node.join_networks(x="a")
+    node.grace_s, node.on_restart = 300, stop_agent
+    async with node.run_agent():
+        await node.change_files()
+    node.on_restart = lambda _: None
+    async with node.run_agent():
+        await node.wait(200)
+        assert node.owes_restart()
+        node.pids["a"] = 20  # Docker has carried out the first request
+        await node.wait(6)
+        assert node.owes_restart() is False
+    assert [name for name, _ in node.requests] == ["a", "b", "c", "x"]
+
+
+async def test_one_off_container_is_not_restarted_and_is_reported_until_it_ends(node) -> None:
+    node.one_off.add("b")
+    async with node.run_agent():
+        await node.change_files()
+        await poll_until(lambda: node.get_notices() == {ONE_OFF_RUNS})
+    async with node.run_agent():
+        await node.wait(20)
+        assert node.get_notices() == {ONE_OFF_RUNS}
+        del node.pids["b"]
+        assert node.get_error() == ""
+        assert node.get_notices() == set()
+    assert node.restarted == ["a", "c"]
+    assert node.attempts_s == [0, 1]
 
 
 async def test_failed_restart_stays_reported_while_a_further_change_tries_again(node) -> None:
@@ -297,7 +363,7 @@ async def test_failed_restart_of_a_sidecar_container_is_retried_after_the_agent_
     node.removed.add("z")
     async with node.run_agent():
         assert node.owes_restart()
-        await node.wait(1)
+        await node.wait(110 if error is Unavailable else 1)
         assert node.get_error() == ""
         assert node.owes_restart() is False
     assert node.restarted == ["a", "b", "c", "x"]
@@ -357,7 +423,7 @@ async def test_agent_reports_whether_a_container_keeps_running_after_a_restart(
     states = f"running running {states}"  # before the restart
     script, crashes, seen = iter(states.replace("change", "change exited").split()), [], []
 
-    async def note_notice(_: str = "") -> None:
+    async def note_notice(*_: object) -> None:
         seen.append(dict(containers.restarts.list_notices()).get("red", ""))
 
     async def inspect_container(name: str) -> InspectedContainer:

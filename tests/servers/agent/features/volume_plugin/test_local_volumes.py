@@ -42,7 +42,7 @@ async def test_local_volume_named_like_a_strongroom_volume_is_reported_with_repa
             for name, labels in containers.items():
                 engine.add(name, labels=labels)
             volumes = SimpleNamespace(known=known)
-            agent = blocked.BlockedContainers(volumes, None, Engine(socket), lambda: 0.0)
+            agent = blocked.BlockedContainers(volumes, None, Engine(socket), lambda: 0.0, None)
             task = group.create_task(agent.run())
             await poll_until(lambda: agent.report().held)
             held = agent.report().held
