@@ -92,13 +92,14 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         monitor_s: float | None = None,
         patience_s: float | None = None,
         on_failure: FailureActionName | None = None,
+        already_set: bool = False,
     ) -> Result[api.SecretRotated]:
         terms = api.VersionTerms(
             overlap_s=overlap_s, expires_in_s=expires_in_s, expires_at=expires_at
         )
         action = FailureAction(on_failure) if on_failure else None
         change = PolicyChange(parallelism, delay_s, canary, monitor_s, patience_s, action)
-        return await secrets.rotate(context, name, body, terms, change)
+        return await secrets.rotate(context, name, body, terms, change, already_set=already_set)
 
     router.write(api.label_secret)(secrets.set_labels)
     router.write(api.remove_secret)(secrets.remove)

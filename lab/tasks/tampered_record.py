@@ -56,7 +56,12 @@ def _many_labels(file: Path) -> list[list[str]]:
     file.write_text("here be dragons")
     labels = [f"{number:0>64}={secrets.token_hex(64)}" for number in range(_LABELS)]
     parts = (labels[first::_PARTS] for first in range(_PARTS))
-    return [*(["label", *part] for part in parts), *[["rotate", str(file)]] * _ROTATIONS]
+    # The current value again would add no version, so two values take turns.
+    other = file.with_name(f"{file.name}.other")
+    other.touch(0o600)
+    other.write_text("here be monsters")
+    rotations = [["rotate", str(other)], ["rotate", str(file)]] * (_ROTATIONS // 2)
+    return [*(["label", *part] for part in parts), *rotations]
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}

@@ -103,6 +103,7 @@ MAY_TAKE = {
         "control/duties/hook_calls.py": "gives a hook the old and the new credential",
         "control/operations/configs.py": "answers a config, which may be read back",
         "control/operations/exposed_values.py": "stores the digest of a value that was exposed",
+        "control/operations/repeated_values.py": "compares a new value with the current one",
         "control/operations/scheduled.py": "gives a database hook its login, for a test",
         "dispatcher/issue.py": "answers a node that asks for a secret of its own task",
         "dispatcher/sessions.py": "sends a node the files of its tasks",

@@ -23,9 +23,9 @@ HELP: Final = "after a restore, list what nodes have that the backup lacks, and 
 DESCRIPTION: Final = (
     "Nodes report their files when they call a manager, also before they are admitted. A node "
     "retains a listed file until you replace the secret or discard the file. To store the value "
-    "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate` or `secret "
-    "create`. A second table shows what each node would newly get at its admission. "
-    "See docs/how-to/backup.md#restore."
+    "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate "
+    "--already-set` or `secret create`. A second table shows what each node would newly get at "
+    "its admission. See docs/how-to/backup.md#restore."
 )
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome shown for a secret whose stored versions are older than those on the nodes."""
@@ -233,7 +233,8 @@ def _discard(args: Namespace, connection: Connection) -> None:
         warn(
             f"tasks go back to the store's value of {', '.join(older)}; if a database or another "
             "third party no longer accepts it, logins fail until you run "
-            f"`strongroom secret rotate {'NAME' if older[1:] else older[0]}`"
+            f"`strongroom secret rotate {'NAME' if older[1:] else older[0]} --already-set` with "
+            "a value that it accepts"
         )
     if not result["discarded"]:
         warn("nothing is listed, so nothing was discarded")

@@ -11,7 +11,14 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from strongroom.cluster.control.pages import WHOLE, E, Page, Paging, page_of
-from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
+from strongroom.cluster.control.policy import (
+    Action,
+    Principal,
+    Resource,
+    hook_of,
+    in_reach,
+    scopes_of,
+)
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.rotations.retention import value_removals
 from strongroom.cluster.control.rules.secrets.references import (
@@ -268,11 +275,9 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
         return
     advice = "choose another name"
     if kind is Kind.SECRET and (secret := view.secret_by_name(name)):
-        # Each `rotate` adds a version, so a repeated one destroys the value for a rollback.
-        advice = (
-            f"to give it a new value, run `strongroom secret rotate {secret.record.name}`; if it "
-            "has a hook, or in a script, see docs/how-to/troubleshoot.md#a-name-is-taken"
-        )
+        command = f"strongroom secret rotate {secret.record.name}"
+        command += " --generate" if hook_of(secret.record) else ""
+        advice = f"to give it a new value, run `{command}`"
     elif kind is Kind.OPERATOR and view.operators.get(name):
         advice += f", or replace their login with `strongroom operator add {name} --again`"
     raise errors.AlreadyExists(
