@@ -59,6 +59,8 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
     """
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
+    if response.get("replaces_leaked"):  # a plain rollback is refused
+        undo = "see docs/how-to/rotate.md#after-a-leak"
     if response.get("read_once") == read_once.PASSWORD:
         yield (
             f"a database or account reads {name} only once, when it is created: unless you set "
@@ -144,6 +146,15 @@ def of_damage(report: EvictionReport) -> Iterator[str]:
         yield (
             f"a record of kind {', '.join(kinds)} is damaged, so secrets of the node may still "
             "work; repeat this command after the repair, see docs/how-to/audit.md#integrity"
+        )
+
+
+def of_stranded_services(node: NodeExposure | EvictionReport) -> Iterator[str]:
+    """Warn of the services that an eviction leaves without a node for one of their tasks."""
+    if names := node.get("stranded"):
+        yield (
+            f"no other node can take the tasks of these services: {', '.join(map(cell, names))}; "
+            "they wait until a node that fits is ready"
         )
 
 

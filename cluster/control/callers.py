@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from strongroom.cluster.control.policy import LOCAL_ROOT_NAME, Principal, Role
+from strongroom.cluster.control.rules.identity.token_creators import has_lost_provider
 from strongroom.cluster.protocol.errors import Evicted, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, Kind
 from strongroom.cluster.store.indexes import label_of
@@ -139,6 +140,8 @@ def _authenticate_operator(caller: Caller, view: View, address: str) -> Principa
     if stored.record.removed_at is not None:
         raise Unauthenticated
     _check_serial(caller, stored.record.serials)
+    if has_lost_provider(view, stored.record):
+        raise Unauthenticated
     return operator_rights(view, stored.record, caller, address)
 
 

@@ -15,7 +15,6 @@ from strongroom.cluster.client.cluster_flag import (
     add_flag,
     choose_flag,
     choose_flag_for_new,
-    choose_placeholder,
 )
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.credentials import advise_moving_key
@@ -69,26 +68,19 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
 
 
 def print_recovery_report(review: api.Review, admin_socket: str) -> None:
-    """Print who still has access after a quorum recovery, and how to let the others back in.
+    """Print how to let operators and nodes back in after a quorum recovery.
 
-    If the admins may be locked out, the suggested commands are for root and use `admin_socket`.
+    No admin has access yet, so the commands are for root and use `admin_socket`.
     """
     rights, nodes = review["rights"], review["waiting_nodes"]
-    if operators := ", ".join(review["operators"]):
-        which = "the admitted" if nodes else "all"
-        say(f"these operators still have access, as do {which} nodes: {operators}")
-    else:
-        say("no operator has access until they are admitted")
+    say("no operator has access until they are admitted")
     if unlock_keys := ", ".join(review["unlock_keys"]):
         say(f"only these unlock keys are valid: {unlock_keys}")
     say("all join tokens are removed")
-    # Also without --await-admission, every admin may still wait from an earlier recovery.
-    as_root = not operators or any(right["kind"] == "operator" for right in rights)
     commands = PrintedCommands(for_people=sys.stdout.isatty())
-    CLUSTER_FLAG.set(choose_flag(None, admin_socket) if as_root else choose_placeholder())
+    CLUSTER_FLAG.set(choose_flag(None, admin_socket))
     if rights:
-        who = "root on this machine" if as_root else "an admin"
-        say(f"as {who}, admit the rights that were not removed on the lost managers:")
+        say("as root on this machine, admit the rights that were not removed on the lost managers:")
         commands.show_rights(rights)
     if nodes:
         say("these nodes retain their files, and get nothing until they are admitted:")

@@ -23,7 +23,7 @@ def add_leftover_verbs(verbs: Verbs) -> None:
     leftovers = verbs.add_parser(
         "leftovers",
         help="list what removed operators made that still gives access",
-        description="Lists keys, join tokens, operators, sign-on, nodes, managers and image "
+        description="Lists keys, operators, sign-on, nodes, managers and image "
         "signatures, each with the command that removes it. It includes what was made "
         "by operators whom a removed operator added.",
     )
@@ -69,8 +69,8 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
 def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 
-    if any(leftover["kind"] in {"recovery-key", "unlock-key", "manager"} for leftover in leftovers):
-        comment = "then, because a removed key still opens the root key in an earlier backup"
+    if any(leftover["kind"] == "manager" for leftover in leftovers):
+        comment = "then, because a removed manager's disk has the root key"
         commands = PrintedCommands(for_people=is_for_people(args))
         commands.show(["key", "rotate", "--root"], comment)
 

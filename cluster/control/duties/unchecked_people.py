@@ -7,10 +7,9 @@ logs in through LDAP.
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace, Write
@@ -43,7 +42,7 @@ def _revoke_next(holder: reconcile_loop.DutyHolder, view: View) -> Write | None:
         operator, person = stored.record, stored.record.person
         if operator.serials and person and person.issuer == settings.record.issuer:
             return holder.write(
-                [Replace(stored, replace(operator, serials=(), enrolment=None))],
+                [Replace(stored, token_creators.without_access(operator))],
                 Action.OPERATOR_CHECK,
                 Resource(Kind.OPERATOR.value, operator.id),
                 "access ended: this manager cannot check the directory",

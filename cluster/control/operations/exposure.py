@@ -33,6 +33,7 @@ from strongroom.cluster.control.rules.delivery.receipts import (
 )
 from strongroom.cluster.control.rules.exposure import eviction_damage, lost_exposure
 from strongroom.cluster.control.rules.exposure.eviction_report import eviction_outcomes
+from strongroom.cluster.control.rules.placement.shortages import list_services_on, list_stranded
 from strongroom.cluster.control.rules.recovery.restored import may_lack_receipts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import exposure as api
@@ -174,12 +175,14 @@ class Exposure:
             outcomes = eviction_damage.with_damaged_secrets(view, node_id, outcomes)
         reused = exposed.reused(issued) if held != issued else ()
         preview = _preview_eviction(view, held)
+        stranded = list_stranded(view, node_id, list_services_on(view, node_id))
         view = receipt_limits.freeze_view(view)
         receipts = await receipt_limits.sort_paced(receipts, attrgetter("id"))
         response: api.NodeExposure = {
             **await _summary(view, node_id, receipts, reused),
             "eviction": preview,
             "secrets": outcomes,
+            "stranded": stranded,
         }
         return await _with_receipts(view, response, receipts, reused, max_bytes)
 
@@ -284,7 +287,7 @@ async def _summary(
 
 
 def _preview_eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
-    """List the secrets that `node evict --rotate` would rotate or mark as exposed.
+    """List the secrets that `node evict` would rotate or mark as exposed.
 
     `held` contains the versions that the node may have received. A secret is listed if any of those
     versions is still in use.

@@ -36,9 +36,8 @@ from strongroom.cluster.control.requests import (
     Requests,
     Result,
 )
-from strongroom.cluster.control.rules.identity import join_tokens
+from strongroom.cluster.control.rules.identity import join_tokens, token_creators
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
-from strongroom.cluster.control.rules.rights.leftovers import choose_creator
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import errors
@@ -361,12 +360,13 @@ class Managers:
             serials=(issued.serial,),
             renewed_in=issued.renewed_in,
             pending=pending_join(token[1], request, reply, now),
-            created_by=choose_creator(view, token[1].created_by, f"token/{token[1].id}"),
+            created_by=token[1].created_by,
         )
         steps: list[Step] = [
             Create(record),
             Create(NameRecord(id=name_id(Kind.MANAGER, name), owner=manager_id)),
             Replace(*token),
+            *token_creators.require_creator(view, token[1]),
             Require(issued.signer),
             # The sealed root key: a rotation that began meanwhile would not know of this manager.
             Require(view.cluster[cluster.CLUSTER_ID]),

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from strongroom.cluster.control.requests import Decision
+from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.identity import ANY_SUBJECT
 from strongroom.cluster.protocol.api.sign_on import AdmittedOperator
@@ -27,9 +28,18 @@ def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
     `member`. Admins who do not use sign-on are unaffected.
     """
     return [
-        Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
+        Replace(stored, token_creators.with_role(stored.record, OperatorRole.MEMBER))
         for stored in _list_people(view)
         if _is_demoted(stored.record, sign_on)
+    ]
+
+
+def list_logouts(view: View) -> list[Step]:
+    """Return the writes that end the logins, and the tokens, that a removed provider gave."""
+    return [
+        Replace(stored, token_creators.without_access(stored.record))
+        for stored in _list_people(view)
+        if stored.record.serials and token_creators.has_lost_provider(view, stored.record)
     ]
 
 
@@ -115,7 +125,7 @@ def hand_over(
         whom = "the next person who signs on with this name"
     else:
         whom = f"the next person who signs on as {claim.value}"
-    after = replace(operator, person=person, claim=claim, serials=(), enrolment=None)
+    after = replace(token_creators.without_access(operator), person=person, claim=claim)
     response: AdmittedOperator = {"name": name, "handed_to": whom}
     return Decision([Require(sign_on), Replace(stored, after)], response, detail=f"to {whom}")
 

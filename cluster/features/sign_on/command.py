@@ -10,6 +10,7 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
 from strongroom.cluster.client.layouts import print_object
 from strongroom.cluster.client.output import print_result, say, warn
+from strongroom.cluster.client.this_release import require_upgraded_managers
 from strongroom.cluster.features.sign_on.authorities import select_certificates
 from strongroom.cluster.features.sign_on.ldap import command as directory
 from strongroom.cluster.pki.ca_files import CA_FILE_BYTES
@@ -132,8 +133,10 @@ def add_commands(parser: Parser) -> None:
 
     rm = verbs.add_parser(
         "rm",
-        help="remove the identity provider; current logins stay valid until their certificates "
-        "expire",
+        help="remove the identity provider, and end all logins",
+        description="Everybody who signed on loses access at once, and their unused tokens end. "
+        "That includes you, unless you have a certificate of your own or use --admin-socket. Their "
+        "operators and teams stay, for a later `sign-on set`.",
     )
     set_api_handler(rm, _remove, admin_socket=True)
 
@@ -211,12 +214,11 @@ def _show(args: Namespace) -> None:
 
 
 def _remove(args: Namespace) -> None:
-    response = connect(args).send(api.remove_sign_on())
-    print_result(args, response, "nobody signs on any more", name=response.get("issuer"))
-    warn(
-        "who is signed on has access until the certificate ends; `strongroom operator rm NAME` "
-        "ends it at once"
-    )
+    connection = connect(args)
+    require_upgraded_managers(connection)
+    response = connection.send(api.remove_sign_on())
+    line = "nobody signs on any more, and all logins have ended"
+    print_result(args, response, line, name=response.get("issuer"))
 
 
 def _command(response: api.SignOnSettings) -> str:

@@ -43,7 +43,6 @@ _PHRASES: Final = {
     r"--label ([^\s`]+)(?!.*`)": r"the label `\1`",
     r"use --generate password, and a config with --template": "choose Password, and use a template",
     r"`--secret (source=\S+)`": r"`strongroom service update SERVICE --secret-add \1`",
-    r"repeat with --rotate": 'evict the node again, and choose "Rotate them"',
     r"repeat this command": "send the form again",
 }
 

@@ -116,20 +116,14 @@ class EngineChanges:
             raise InvalidRequest(
                 "data that only the lost managers held are lost; set data_may_be_lost to agree"
             )
-        return self.background.run(partial(self._recover_quorum, request))
+        return self.background.run(self._recover_quorum)
 
-    async def _recover_quorum(self, request: RecoverRequest, report: ReportProgress) -> None:
+    async def _recover_quorum(self, report: ReportProgress) -> None:
         loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
 
         async def change(contents: SealFileContents, key: SealKey, old: StartedEngine) -> Changed:
             recovery = quorum_recovery.Recovery(
-                self.config,
-                contents,
-                self.clock,
-                self.entropy,
-                loss.voters,
-                key.opener,
-                awaits_admission=request.await_admission,
+                self.config, contents, self.clock, self.entropy, loss.voters, key.opener
             )
             following, failure = await quorum_recovery.run_recovery(recovery, old, report)
             if failure is None and recovery.review is not None:

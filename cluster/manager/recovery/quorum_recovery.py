@@ -16,9 +16,9 @@ instead, and the manager is still without a quorum.
 The new cluster has new record encryption keys, no other managers and no join tokens. The etcd
 cluster id changes, so old members cannot connect.
 
-One of the lost writes may have revoked somebody's access. Step 3 therefore disables rights such as
-team memberships until an admin confirms them. On request, it also locks out operators and nodes.
-Source: ADR 0015, etcd's disaster recovery.
+One of the lost writes may have revoked somebody's access. Step 3 therefore suspends all
+operators, nodes and other rights, such as team memberships, until they are admitted. Source:
+ADR 0015, etcd's disaster recovery.
 """
 
 import asyncio
@@ -278,8 +278,6 @@ class Recovery:
     The recovery disables all other unlock keys until an admin confirms them. One of them may have
     been removed recently, without this manager learning of it.
     """
-    awaits_admission: bool = False
-    """Whether the recovery locks out operators and nodes until they are admitted again."""
     review: Review | None = field(default=None, init=False)
     """The rights, operators and nodes that an admin should check after the recovery.
 
@@ -334,17 +332,15 @@ class Recovery:
 
     async def _suspend_rights(self, store: SealedStore) -> Review:
         await commit_in_batches(store, map(Remove, store.view.join_tokens.values()))
-        if self.awaits_admission:
-            await commit_in_batches(store, suspend_members(store.view, retains_serials=True))
+        await commit_in_batches(store, suspend_members(store.view, retains_serials=True))
         # If that key was removed meanwhile, nothing shows which of the others the operator has.
         opened_with = None if self.unlock_key is None else self.unlock_key.public_key
         valid = next((k for k in store.cluster.unlock_keys if k.public_key == opened_with), None)
         rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
-        operators = (stored.record for stored in store.view.operators.values())
         nodes = (stored.record for stored in store.view.nodes.values())
         return Review(
             rights=list(rights),
-            operators=sorted(operator.id for operator in operators if operator.removed_at is None),
+            operators=[],
             unlock_keys=[key.name for key in store.cluster.unlock_keys],
             waiting_nodes=sorted(node.name for node in nodes if node.waits),
         )
@@ -392,8 +388,7 @@ class Recovery:
     def _incarnation_write(self, view: View, steps: list[Step]) -> Write:
         _require_not_removed(view, self.contents.manager_id)
         detail = f"{self.config.name} alone; writes that only others held are lost"
-        if self.awaits_admission:
-            detail += "; operators and nodes wait for admission"
+        detail += "; operators and nodes wait for admission"
         cluster, now = Resource("cluster"), self.clock.now()
         entry = authorize(LOCAL_ROOT, Action.QUORUM_RECOVER, cluster, now, detail)
         steps = [*steps, *_list_manager_removals(view, self.contents.manager_id)]

@@ -40,12 +40,12 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
         )
 
 
-def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
-    """Yield status findings for access that removed operators left behind, such as join tokens."""
+def leftovers(view: View, principal: Principal) -> Iterator[Finding]:
+    """Yield status findings for access that removed operators left behind, such as nodes."""
     if not _sees_rights(principal):
         return
     grouped = defaultdict[str, list[Leftover]](list)
-    for leftover in list_leftovers(view, now_s, get_operator_name(principal.name)):
+    for leftover in list_leftovers(view, get_operator_name(principal.name)):
         grouped[leftover["left_by"]].append(leftover)
     for name, leftovers in sorted(grouped.items()):
         for leftover in leftovers[:MAX_NAMED]:

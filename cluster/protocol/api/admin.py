@@ -84,11 +84,11 @@ class RecoverRequest(Body):
     """A request to continue with this manager alone after a loss of quorum.
 
     `data_may_be_lost` must be true, to accept the loss of writes that only the other managers had.
-    If `await_admission` is true, operators and nodes have no access until they are admitted.
+    Operators and nodes then have no access until they are admitted; `await_admission` is ignored.
     """
 
     data_may_be_lost: bool
-    await_admission: bool = False
+    await_admission: bool = True
 
 
 class LocalStatus(TypedDict):
@@ -179,8 +179,8 @@ class Restored(TypedDict):
 class Review(TypedDict):
     """The state of access after a quorum recovery, for an admin to review.
 
-    `operators` and `unlock_keys` list what still works. `rights` and `waiting_nodes` list what is
-    disabled until an admin approves it. A team's grant is an example of a right.
+    `unlock_keys` lists what still works, and `operators` is always empty. `rights` and
+    `waiting_nodes` list what is disabled until it is admitted, such as a team's members.
     """
 
     rights: list[Right]

@@ -79,10 +79,11 @@ class OperatorList(TypedDict):
 
 
 class RemovedOperator(Written):
-    """A removed operator, and their leftovers, such as join tokens that still work."""
+    """A removed operator, and their leftovers, such as nodes and keys that still give access."""
 
     name: str
     tokens: list[str]
+    """The ids of the operator's unused tokens, which ended with the removal."""
     leftovers: list[Leftover]
     more_leftovers: int
     unknown_origin: list[str]
@@ -97,8 +98,8 @@ def add_operator(*, body: OperatorDraft) -> NewOperator:
 def add_operator_again(name: str) -> NewOperator:
     """Make an existing operator enrol again.
 
-    The operator's certificates are revoked. The response has a one-time token with which the
-    operator can get a new certificate.
+    The operator's certificates and unused tokens are revoked. The response has a one-time token
+    with which the operator can get a new certificate.
     """
 
 
@@ -109,7 +110,10 @@ def list_operators() -> OperatorList:
 
 @operation("DELETE", "/v1/operators/{name}")
 def remove_operator(name: str) -> RemovedOperator:
-    """Remove an operator and revoke their certificates."""
+    """Remove an operator, and revoke their certificates and unused tokens.
+
+    The last enrolled admin can be removed only on the admin socket.
+    """
 
 
 @operation("POST", "/v1/renew")

@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class Right(TypedDict):
-    """An access right that an admin must review, such as a join token or a team's grant.
+    """An access right that an admin must review, such as a recovery key or a team's grant.
 
     `command` holds the arguments of a suggested `strongroom` command. For a suspended right, the
     command enables it. For a right whose creator was removed, the command deletes it.
@@ -55,10 +55,10 @@ class DecidedRight(Written):
 
 
 class Leftover(Right):
-    """An object that still gives access after its creator was removed, such as a join token.
+    """An object that still gives access after its creator was removed, such as a node.
 
     Indirect creations count too. Suppose that Alice added the operator Bob. When Alice is removed,
-    Bob's join tokens also become leftovers.
+    Bob's nodes also become leftovers.
     """
 
     left_by: str

@@ -209,7 +209,7 @@ def set_sign_on(*, body: SignOnDraft) -> SignOnSettings:
 
 @operation("DELETE", "/v1/sign-on")
 def remove_sign_on() -> RemovedSignOn:
-    """Disconnect the identity provider. Users' certificates stay valid until they expire."""
+    """Disconnect the identity provider, and end the logins and unused tokens of its users."""
 
 
 @operation("POST", "/v1/operators/{name}/admit")

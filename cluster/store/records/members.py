@@ -260,6 +260,8 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     claim: NameClaim | None = None
     """The ID token claim that gave the operator's name at the last sign-on."""
+    tenure: int = 0
+    """How often this name's tokens were ended, as by a removal (`identity.token_creators`)."""
 
     @property
     def waits(self) -> bool:
@@ -268,7 +270,7 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """Remembers a removed operator who left something that gives access, such as a join token.
+    """Remembers a removed operator who left something that gives access, such as a node.
 
     The id is the operator's name. This is separate from the `OperatorRecord`, which is overwritten
     if the name is reused.
@@ -277,7 +279,7 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kind = Kind.DEPARTURE
     removed_at: float
     accepted: tuple[str, ...]
-    """The ids of the operator's leftovers, such as join tokens, that an admin decided to keep.
+    """The ids of the operator's leftovers, such as nodes, that an admin decided to keep.
 
     See `control.rules.rights.leftovers`.
     """
@@ -320,6 +322,11 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The labels for which nodes that join with this token are reserved."""
     created_at: float
     created_by: str
+    creator: tuple[float, int] | None = None
+    """The `created_at` and `tenure` that the creating operator had; None before format 9.
+
+    It is also None for a token from the admin socket, which no removal ends.
+    """
 
     @property
     def ttl_s(self) -> float:

@@ -4,7 +4,10 @@ The reason is worked out for one service, and not taken from a `placement.Plan`.
 service, so an operator with many services would slow down `service inspect` for all others.
 """
 
+from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from strongroom.cluster.control.rules.delivery.delivery import (
@@ -28,8 +31,9 @@ from strongroom.cluster.control.rules.services.constraints import (
     unfit,
 )
 from strongroom.cluster.protocol.api.status import Finding, Fix
+from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
-from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.members import NodeRecord, NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import (
     ServiceRecord,
@@ -84,6 +88,51 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
         return describe_shortage(service.spec.replicas, missing, in_conflict)
     obstacle = _explain_obstacle(view, service, statuses)
     return f"{describe_wait(service.spec.replicas, missing)}: {obstacle}"
+
+
+def list_stranded(view: View, node_id: str, service_ids: Iterable[str]) -> list[str]:
+    """Return the names of the services in `service_ids` that lack a node without `node_id`.
+
+    A replicated service needs a ready node for each replica, and a global service needs one in all.
+    """
+    statuses = {stored.record.id: stored.record for stored in view.node_statuses.intact()}
+    others = [
+        node
+        for node in (stored.record for stored in view.nodes.intact())
+        if node.id != node_id and node.id in statuses and statuses[node.id].state is NodeState.READY
+    ]
+    uids = Counter(stored.record.spec.uid for stored in view.services.intact())
+
+    def is_stranded(service: ServiceRecord) -> bool:
+        needs = needs_of(view, service)
+        constraints = [parse_constraint(text) for text in service.spec.constraints]
+        taken: set[str] = set()
+        if uids[service.spec.uid] > 1:  # rare, and the search reads every service
+            tasks = view.tasks_of_service(ServiceId(service.id))
+            with_task = {str(task.record.node_id) for task in tasks}
+            taken = _find_uid_conflicts(view, service, statuses, with_task)
+        able = (
+            node
+            for node in others
+            if node.id not in taken and not unfit(node, constraints)
+            if not explain_unplaceable(needs, node, bool(statuses[node.id].checks_images))
+        )
+        wanted = 1 if service.spec.replicas is None else service.spec.replicas
+        return len(list(islice(able, wanted))) < wanted
+
+    names = []
+    for stored in view.services.intact(frozenset(service_ids)):
+        with suppress(IntegrityError):  # damage must not stop an eviction; `status` reports it
+            if is_stranded(stored.record):
+                names.append(stored.record.name)
+    return sorted(names)
+
+
+def list_services_on(view: View, node_id: str) -> set[str]:
+    """Return the ids of the services with a task on a node, or none if a task is damaged."""
+    with suppress(IntegrityError):
+        return {task.record.service_id for task in view.tasks_of_node(NodeId(node_id))}
+    return set()
 
 
 def _select_permitted(

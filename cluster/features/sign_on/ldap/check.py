@@ -31,6 +31,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.policy import Action, Resource
+from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on.admission import choose_role, has_required_group
 from strongroom.cluster.features.sign_on.ldap.failures import list_expired
 from strongroom.cluster.features.sign_on.ldap.findings import UNREAD, list_some
@@ -122,9 +123,10 @@ def apply_verdict(
         operator, claim=replace(operator.claim, entry=verdict.entry, why_ended=why_ended)
     )
     if why_ended:
-        return replace(operator, role=OperatorRole.MEMBER, groups=(), serials=(), enrolment=None)
-    role = choose_role(sign_on, verdict.groups)
-    return replace(operator, role=role, groups=add_spellings(verdict.groups, spellings))
+        demoted = token_creators.with_role(operator, OperatorRole.MEMBER)
+        return replace(demoted, groups=(), serials=(), enrolment=None)
+    operator = token_creators.with_role(operator, choose_role(sign_on, verdict.groups))
+    return replace(operator, groups=add_spellings(verdict.groups, spellings))
 
 
 class DirectoryDuty:

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.features.sign_on import admission
-from strongroom.cluster.features.sign_on.operations import DEMOTIONS_PER_WRITE
+from strongroom.cluster.features.sign_on.operations import OPERATORS_PER_WRITE
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import OperatorRole
 from tests.servers.features.sign_on.provider_cluster import cluster
@@ -40,7 +40,7 @@ async def test_login_outside_required_groups_or_domains_is_refused(cluster, monk
 @pytest.mark.threat("T-156")
 async def test_changing_the_admin_group_demotes_members_of_the_old_group_at_once(cluster):
     await cluster.connect(admin_group="old")
-    for number in range(2 * DEMOTIONS_PER_WRITE + 1):
+    for number in range(2 * OPERATORS_PER_WRITE + 1):
         await cluster.login(f"p{number}", groups=["old"])
     await cluster.login("bob", groups=["old", "new"])
 

@@ -62,10 +62,11 @@ EXCLUDED_FIELDS = {
         "outages first_version root_key_at root_key_since root_key_fresh "
         "longer_certificates_end_at",
         "Directory": "failure doubts",
+        "JoinTokenRecord": "creator",
         "ManagerRecord": "renewed_in backup unlocked_by unlock_keys source_key_id",
         "NameRecord": "taken_by former_labels",
         "NodeRecord": "renewed_in",
-        "OperatorRecord": "renewed_in",
+        "OperatorRecord": "renewed_in tenure",
         "RolloutRecord": "targets finished_at superseded_by reason policy before_version "
         "before_spec_number held_specs canary_passed rested_since back_spec_number steps "
         "patience_s changes_files",
