@@ -97,6 +97,11 @@ def is_unspecified(host: str) -> bool:
     return False
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether `host` is `localhost` or a loopback address. No name is looked up."""
+    return host in {"localhost", "::1"} or (host.startswith("127.") and bool(family_of(host)))
+
+
 def family_of(host: str) -> socket.AddressFamily | None:
     """Return the address family (IPv4 or IPv6) of `host`, or None if it is a host name."""
     for family in (socket.AF_INET, socket.AF_INET6):

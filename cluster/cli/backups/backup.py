@@ -14,6 +14,7 @@ from strongroom.cluster.cli.backups.backup_rights import add_rights_verbs
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.cli.shared.backup_advice import ask_for_backup
 from strongroom.cluster.cli.shared.features import add_feature_verbs
+from strongroom.cluster.cli.shared.root_key import report_new_root_key
 from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import recovery_keys as api
@@ -67,7 +68,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--since",
         metavar="BACKUP",
         help="write an incremental backup: only what changed since this backup or increment; a "
-        "restore needs both files",
+        "restore needs both files. If the root key was replaced since, writes a full backup",
     )
     arguments.set_api_handler(create, _create, admin_socket=True)
 
@@ -111,7 +112,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--new-unlock-key-file",
         metavar="FILE",
         help="with a recovery key or --new-authorities: write the new unlock key of the cluster to "
-        "this new file (0600), best on a removable disk; - is standard output",
+        "this new file (0600), best on a removable disk; - is the terminal or a pipe",
     )
     restore.add_switch(
         "--new-authorities",
@@ -176,7 +177,7 @@ def _add_key_verbs(verbs: arguments.Verbs) -> None:
     create.add_argument(
         "--output",
         metavar="FILE",
-        help="write the key to a new file (0600) instead of the terminal; - is standard output",
+        help="write the key to a new file (0600) instead of the terminal; - is a pipe",
     )
     arguments.set_api_handler(create, _create_key)
 
@@ -186,8 +187,8 @@ def _add_key_verbs(verbs: arguments.Verbs) -> None:
     rm = verbs.add_parser(
         "rm",
         help="remove a recovery key",
-        description="The key cannot decrypt later backups, but still decrypts earlier ones. If "
-        "the key was stolen, delete those backups.",
+        description="The root key is replaced too, so the key cannot decrypt later backups or "
+        "values. It still decrypts earlier backups. If the key was stolen, delete those.",
     )
     rm.add_argument("id", metavar="ID", help="the recovery key's id, from `backup key ls`")
     arguments.set_api_handler(rm, _remove_key)
@@ -215,6 +216,7 @@ def _create(args: Namespace) -> None:
         "file": name,
         "links": audit_records,
         "audit_exports": head.exports,
+        "incremental": bool(head.base),
     }
     what = f"{head.records} records, {audit_records} audit records"
     if head.base:
@@ -369,12 +371,7 @@ def _restore(args: Namespace) -> None:
 
     recovery = args.recovery_key_file is not None
     has_new_key = recovery or args.new_authorities
-    if has_new_key != (args.new_unlock_key_file is not None):
-        flag = "--new-authorities" if args.new_authorities else "--recovery-key-file"
-        raise InvalidRequest(
-            f"{flag} and --new-unlock-key-file must be used together: the restored cluster then "
-            "gets a new unlock key"
-        )
+    _check_new_key_flag(args, has_new_key=has_new_key)
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
@@ -421,6 +418,20 @@ def _restore(args: Namespace) -> None:
     output.clear_progress()
     restored = present(restored, "reply")
     print_restore_report(args, restored, _format_time(restored.get("as_of") or 0.0), name)
+
+
+def _check_new_key_flag(args: Namespace, *, has_new_key: bool) -> None:
+    """Raise InvalidRequest unless `--new-unlock-key-file` suits this restore."""
+    from strongroom.cluster.client.credentials import check_key_output
+
+    if has_new_key != (args.new_unlock_key_file is not None):
+        flag = "--new-authorities" if args.new_authorities else "--recovery-key-file"
+        raise InvalidRequest(
+            f"{flag} and --new-unlock-key-file must be used together: the restored cluster then "
+            "gets a new unlock key"
+        )
+    if has_new_key:
+        check_key_output(args.new_unlock_key_file, "new unlock key", "--new-unlock-key-file")
 
 
 def _show_step(step: str) -> None:
@@ -472,4 +483,4 @@ def _remove_key(args: Namespace) -> None:
     connection = connect(args)
     response = connection.send(api.remove_recovery_key(args.id))
     output.print_result(args, response, f"recovery key {args.id} removed", name=response.get("id"))
-    ask_for_backup(args, connection)
+    report_new_root_key(args, connection)

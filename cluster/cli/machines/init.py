@@ -4,7 +4,6 @@ The unlock key is written to a file or the terminal before the cluster is create
 cannot leave a cluster whose unlock key nobody has.
 """
 
-import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -18,7 +17,7 @@ from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, tell, waiting_for, warn
 from strongroom.cluster.protocol import lifetimes
 from strongroom.cluster.protocol.api import admin as api
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _EPILOG = """\
@@ -60,8 +59,7 @@ def add_commands(parser: Parser) -> None:
     parser.add_argument(
         "--unlock-key-file",
         metavar="FILE",
-        help="write the unlock key to this new file (0600) instead of the terminal; - is standard "
-        "output",
+        help="write the unlock key to this new file (0600) instead of the terminal; - is a pipe",
     )
     parser.add_argument(
         "--service-ids",
@@ -78,14 +76,10 @@ def add_commands(parser: Parser) -> None:
 
 
 def _init(args: Namespace) -> int:
+    credentials.check_key_output(args.unlock_key_file, "unlock key", "--unlock-key-file")
     printed = args.unlock_key_file == "-"
     if printed:
         args.unlock_key_file = None
-    if args.unlock_key_file is None and not printed and not sys.stdout.isatty():
-        raise InvalidRequest(
-            "standard output is not a terminal, so the unlock key will not be printed; write it "
-            "to a new file with --unlock-key-file FILE, or print it with --unlock-key-file -"
-        )
     for warning in lifetimes.list_lifetime_warnings(args.node_ttl, args.service_ttl):
         warn(warning)
     files = ContextFiles(read_settings())

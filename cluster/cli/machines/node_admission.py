@@ -62,18 +62,21 @@ def add_admission_verbs(verbs: Verbs) -> None:
 
 
 def _create_trust_token(args: Namespace) -> int:
+    from strongroom.cluster.cli.shared.closed_ports import warn_if_closed
     from strongroom.cluster.client.one_time_tokens import deliver_token
 
     connection = connect(args)
     draft = tokens.TrustTokenDraft(ttl_s=args.ttl, networks=args.network)
     request = tokens.create_trust_token(args.name, body=draft)
-    return deliver_token(
+    code = deliver_token(
         args,
         create=lambda: connection.send(request),
         replace=lambda _lost: connection.send(request),  # a node has only one trust token
         advise=lambda _lost: "run this command again, which revokes that token",
         expiry=lambda token: token.get("expires_at"),
     )
+    warn_if_closed(connection)
+    return code
 
 
 def _admit(args: Namespace) -> int:

@@ -51,6 +51,7 @@ def add_commands(parser: Parser) -> None:
 
 
 def _doctor(args: Namespace) -> int:
+    from strongroom.cluster.cli.shared.closed_ports import load_closed_settings
     from strongroom.cluster.features.doctor.machine import (
         directory_checks,
         homes,
@@ -63,10 +64,18 @@ def _doctor(args: Namespace) -> int:
     config = _config(args)
     owner = config.data_dir.stat().st_uid if config.data_dir.is_dir() else os.geteuid()
     places = () if get_dev_directory() else homes()  # a dev cluster has no keys in a home
+    closed = load_closed_settings()
+    is_closed = closed is not None and closed.data_dir == config.data_dir
     checks = [
         *machine_checks(),
         *directory_checks(config.data_dir, config.run_dir, config.unlock_key_file, owner, clock),
-        *left_behind_checks(places, read_settings().directory, config.data_dir, clock.now_s()),
+        *left_behind_checks(
+            places,
+            read_settings().directory,
+            config.data_dir,
+            clock.now_s(),
+            has_open_ports=not is_closed,
+        ),
         *_manager_checks(args.admin_socket or str(config.admin_socket)),
     ]
     if args.format == "json":

@@ -296,12 +296,18 @@ def homes() -> set[Path]:
 
 
 def left_behind_checks(
-    places: Collection[Path], settings: Path, data_dir: Path, now_s: float
+    places: Collection[Path],
+    settings: Path,
+    data_dir: Path,
+    now_s: float,
+    *,
+    has_open_ports: bool = True,
 ) -> list[Check]:
     """Search for unlock keys, tokens and admins' keys that were left on a manager's machine.
 
     `places` lists the home directories to search. `settings` is the CLI's configuration directory,
-    which is searched too.
+    which is searched too. A copy of an admin's key is of use only to someone who can connect, so it
+    counts only if the manager `has_open_ports`.
     """
     found: list[Check] = []
     closed: list[Path] = []
@@ -310,7 +316,8 @@ def left_behind_checks(
             found += _find_keys_and_tokens(place, data_dir)
         except PermissionError:
             closed.append(place)
-    for directory in sorted({settings, *(place / _SETTINGS for place in places)}):
+    directories = {settings, *(place / _SETTINGS for place in places)} if has_open_ports else set()
+    for directory in sorted(directories):
         try:
             found += _admins(directory / "contexts", now_s)
         except PermissionError:
@@ -319,12 +326,12 @@ def left_behind_checks(
     if closed:
         names = ", ".join(map(str, closed))
         found.append(Check(NAME, Strength.WEAK, f"no permission to search {names}; run as root"))
+    searched = "unlock key, token or admin's key" if has_open_ports else "unlock key or token"
     return found or [
         Check(
             NAME,
             Strength.SECURE,
-            "no unlock key, token or admin's key in a home directory; a deleted key may "
-            "still be on the disk",
+            f"no {searched} in a home directory; a deleted key may still be on the disk",
         )
     ]
 

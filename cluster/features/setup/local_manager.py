@@ -106,7 +106,8 @@ class LocalManager:
         elif not is_own_host(settings.advertise):
             raise errors.Conflict(
                 f"{settings.advertise} is not this machine's address; correct --advertise, or "
-                f"behind NAT, set it in {SETTINGS} and restart the manager"
+                f"behind NAT, set it in {SETTINGS}, replace 127.0.0.1 there with 0.0.0.0, and "
+                "restart the manager"
             )
 
     def require_key(self) -> None:

@@ -189,9 +189,10 @@ def require_free(address: Address, setting: str, file: Path) -> None:
     try:
         _listen(address).close()
     except OSError:
+        host = str(address).rpartition(":")[0]
         raise Conflict(
             f"the manager cannot listen on {address}; stop the program that `sudo ss -ltnp` shows "
-            f'on that port, or set {setting} = "0.0.0.0:PORT" in {file}'
+            f'on that port, or set {setting} = "{host}:PORT" in {file}'
         ) from None
 
 

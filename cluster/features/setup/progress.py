@@ -7,7 +7,7 @@ from contextlib import redirect_stdout
 
 from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.features.setup import machine, plan, report, units
-from strongroom.cluster.features.setup.choices import Choices, choose, choose_key_file
+from strongroom.cluster.features.setup.choices import Choices, choose, may_pipe_key
 from strongroom.cluster.features.setup.record import Record
 
 
@@ -15,7 +15,7 @@ def set_up(args: Namespace) -> None:
     """Set up this machine as the flags specify. With `--dry-run`, only print the plan."""
     record = Record.load()
     # A program that reads the unlock key from a pipe must get nothing else.
-    is_piping_key = choose_key_file(args, record) is None and not sys.stdout.isatty()
+    is_piping_key = may_pipe_key(args, record) and not sys.stdout.isatty()
     with redirect_stdout(sys.stderr if is_piping_key else sys.stdout):
         _carry_out(choose(args, record), record)
 

@@ -9,6 +9,7 @@ from typing import Final
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import SETUP, find_covering_test, read_page_commands
 from tests.harness.host.machines import Machine, MachineNetwork
+from tests.harness.host.pasting import KEY, with_terminal
 
 RUN_ON: Final = (
     "strongroom manager run",
@@ -83,13 +84,12 @@ def install_cluster(site: MachineNetwork) -> None:
 
 def _install_first_machine(first: Machine) -> None:
     for command in _list_install_commands("install#by-hand"):
-        if key := re.search(r"SRUNLK-\S+", run_documented_command(first, command)):
+        typed = with_terminal(command) if command.startswith("strongroom init") else command
+        if key := re.search(KEY, run_documented_command(first, typed)):
             first.ok("umask 077; cat > unlock.key", f"{key[0]}\n".encode())
     for command in _list_install_commands("install#one-machine"):
         if command == "sudo strongroom unlock":
             _reboot_and_unlock(first, command)
-        elif command == "strongroom key unlock verify":
-            run_documented_command(first, f"{command} < unlock.key")
         elif not command.startswith(SETUP):
             printed = run_documented_command(first, command)
             assert printed == "s3cret" or "strongroom-agent exec" not in command

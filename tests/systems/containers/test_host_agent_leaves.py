@@ -35,7 +35,7 @@ def host(venv):
     """
     with boot_docker_machine(venv) as host:
         host.ok(f"docker run --rm -v data:/data {CONTAINER} touch /data/precious")
-        host.ok(f"{SETUP} --unlock person --docker")
+        host.ok(f"{SETUP} --unlock person --docker --unlock-key-file /root/first.key")
         deliver(host)
         host.ok(f"{CREATE_VOLUME} secrets")
         host.ok(f"docker run -d --name app -v secrets:/run/secrets {CONTAINER} sleep infinity")

@@ -86,8 +86,8 @@ class Guest:
     def run(self, command, replies=None):
         """Run a command on the virtual machine's terminal, and return its exit code and output.
 
-        For interactive commands, `replies` maps the last words of each expected prompt to the line
-        to enter there.
+        For interactive commands, `replies` maps the last words of each expected prompt to a
+        function, which gets the output so far and returns the line to enter.
         """
         replies = replies or {}
         questions = [f"{re.escape(question)}$" for question in replies]
@@ -97,7 +97,7 @@ class Guest:
             shown += self._read_until("|".join([PROMPT, *questions]))
             if prompt := re.search(PROMPT, shown):
                 return int(prompt[1]), shown[: prompt.start()].partition("\n")[2].strip()
-            (line,) = (reply for question, reply in replies.items() if shown.endswith(question))
+            (line,) = (reply(shown) for text, reply in replies.items() if shown.endswith(text))
 
     def ok(self, command, replies=None):
         """Run a command in the virtual machine, assert that it succeeds, and return its output."""

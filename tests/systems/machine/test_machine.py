@@ -17,9 +17,7 @@ from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
 
 pytestmark = pytest.mark.needs_root
 
-SETUP, VERIFY, CREATE_SECRET, CREATE_SERVICE, READ, UNLOCK = read_page_commands(
-    "install#one-machine"
-)
+SETUP, CREATE_SECRET, CREATE_SERVICE, READ, UNLOCK = read_page_commands("install#one-machine")
 EXEC = "sudo strongroom-agent exec --service web --"
 
 
@@ -28,7 +26,7 @@ def set_up(user):
     assert ("swapoff" in user.type(f"{SETUP} --dry-run")) == lacks_noswap
     report = user.type(SETUP)
     assert ("swapoff" in report) == lacks_noswap
-    user.type(VERIFY)
+    user.type("strongroom key unlock verify")
     user.type(CREATE_SECRET)
     if lacks_noswap:
         meet_refusal_and_turn_swap_off(user, report)

@@ -22,7 +22,11 @@ class User:
         return its output. If it prints an unlock key, save that key for later prompts and leak
         searches.
         """
-        shown = self.guest.ok(command, {"person or systemd? ": "person", "Unlock key: ": self.key})
+        replies = {
+            "person or systemd? ": lambda _: "person",
+            "Unlock key: ": lambda shown: next(iter(re.findall(KEY, shown)), self.key),
+        }
+        shown = self.guest.ok(command, replies)
         if keys := re.findall(KEY, shown):
             (self.key,) = keys
             self.search.forbid_key(self.key)

@@ -1,23 +1,27 @@
 """Helpers that the tests of `strongroom setup` use to run commands on a booted machine."""
 
 import json
-import shlex
 import subprocess
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import SETUP
+from tests.harness.host.pasting import reply_to_prompts, with_terminal
 
 VALUE = b"\x00s3cret\xff\r\n."
 FILE = "/run/strongroom-agent/secrets/web/db-password"
+KEY_FILE = "/root/first.key"
+WITH_KEY_FILE = f"--unlock-key-file {KEY_FILE}"
 
 
-def type_command(machine, command, reply="person"):
+def type_command(machine, command, unlock="person", key=""):
     """Run a command on `machine`, and return its output. `strongroom setup` is interactive, so it
-    runs on a pseudo-terminal with `reply` as its input.
+    runs on a pseudo-terminal, where `unlock` and the unlock key are the replies to its prompts.
     """
-    if not command.startswith(SETUP):
+    if not command.startswith((SETUP, "sudo strongroom setup")):
         return machine.ok(command)
-    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{reply}\n".encode())
+    screen = reply_to_prompts(machine.words(with_terminal(command)), unlock=unlock, key=key)
+    assert screen.code == 0, (machine.name, command, screen.text)
+    return screen.text
 
 
 def expect_refusal(machine, command):

@@ -50,7 +50,7 @@ def start_nginx(machine):
 def test_nginx_reloads_after_every_rotation_and_also_after_a_reboot(machine):
     # With a longer default interval, a slow machine would reach the limit too.
     write_file(machine, "/etc/systemd/system.conf", "[Manager]\nDefaultStartLimitIntervalSec=1h\n")
-    machine.ok(f"{SETUP} --unlock systemd")
+    machine.ok(f"{SETUP} --unlock systemd --unlock-key-file unlock.key")
     store_response(machine, "create", "first")
     machine.ok("strongroom service create web --secret response")
     start_nginx(machine)

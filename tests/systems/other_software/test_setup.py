@@ -17,10 +17,13 @@ from tests.harness.documentation.how_to_pages import (
 )
 from tests.harness.documentation.pages import read_section
 from tests.harness.host.booted import HOME, boot_machines
+from tests.harness.host.pasting import KEY, with_terminal
 from tests.harness.repetition.elsewhere import run_twice
 from tests.systems.other_software.setup_steps import (
     FILE,
+    KEY_FILE,
     VALUE,
+    WITH_KEY_FILE,
     deliver,
     expect_refusal,
     kill_at,
@@ -69,7 +72,10 @@ def test_setup_refuses_bad_flags_or_environment_without_changing_files(machine):
         SETUP: "--unlock person or --unlock systemd",
         f"{setup} --unlock-key-file old.key": "name a new file",
         f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
-        f"{setup} --unlock-key-file - > /dev/null": "only on a terminal or in a pipe",
+        f"{setup} --unlock-key-file - > /dev/null": "nobody would have the unlock key",
+        f"{setup} --unlock-key-file - > log": "redirected to a file",
+        setup: "not a terminal",
+        f"{with_terminal(f'{setup} < /dev/null')} >&2": "nobody could paste",
         f"{setup} --unlock-key-file - --manager 10.0.0.1 --token-file -": "can be piped in",
         f"{setup} --advertise 10.9.9.9": "this machine's address",
         f"{setup} --service-ttl 8d": "20 seconds to 7 days",
@@ -92,14 +98,14 @@ def test_installing_and_uninstalling_with_setup_are_both_idempotent(machine):
     def read_cluster():
         return read_installation(), machine.ok("strongroom events --format json")
 
-    run_twice(f"{SETUP} --unlock systemd", machine.ok, read_cluster)
+    run_twice(f"{SETUP} --unlock systemd {WITH_KEY_FILE}", machine.ok, read_cluster)
     deliver(machine)
     run_twice("sudo strongroom setup --remove", machine.ok, read_installation)
 
 
 @pytest.mark.threat("T-190")
 def test_secret_on_a_single_machine_survives_reboots_and_reinstallation(machine):
-    setup, verify, *commands, unlock = (
+    setup, *commands, unlock = (
         command
         for command in read_page_commands("install#one-machine")
         if not find_covering_test("install", command)
@@ -107,7 +113,6 @@ def test_secret_on_a_single_machine_survives_reboots_and_reinstallation(machine)
     report = type_command(machine, setup)
     assert "ready: " in report
     (unlock_key,) = re.findall(r"SRUNLK-\S+", report)
-    machine.ok(verify, unlock_key.encode())
     assert [machine.ok(command) for command in commands][-1] == "s3cret"
     machine.ok("strongroom secret rotate db-password", VALUE)
     assert machine.ok(r"find /opt /usr/local ! -type l \( ! -user root -o -perm /022 \)") == ""
@@ -181,7 +186,7 @@ def test_rerunning_setup_can_install_a_new_release_or_change_the_unlock_method(m
 
 
 def test_systemd_still_unlocks_the_manager_after_an_unlock_key_change_and_a_restore(machine):
-    machine.ok(f"{SETUP} --unlock systemd")
+    machine.ok(f"{SETUP} --unlock systemd {WITH_KEY_FILE}")
     deliver(machine)
     machine.ok("strongroom key unlock rotate first --output second.key")
     assert "is outdated" in expect_refusal(machine, SETUP)
@@ -268,7 +273,7 @@ def test_new_machine_inherits_the_secrets_of_a_dead_node_only_with_the_replace_n
 
 def test_giving_the_wrong_node_to_the_replace_node_flag_can_be_corrected(venv):
     with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
-        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
+        m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key --advertise 10.0.0.1")
         m1.ok("strongroom token create --role worker --output token")
         join(m1, n1, f"{SETUP} --manager 10.0.0.1 --token-file token", with_kills=False)
         for service, node in (("web", "m1"), ("other", "n1")):
@@ -305,7 +310,7 @@ def test_setup_errors_explain_how_to_rejoin_after_a_node_or_manager_is_reinstall
         join_n1 = f"{SETUP} --name n1 --manager 10.0.0.1 --token-file token"
 
         def create_cluster(value):
-            m1.ok(f"{SETUP} --unlock person")
+            m1.ok(f"{SETUP} --unlock person {WITH_KEY_FILE} --advertise 10.0.0.1")
             m1.ok("strongroom secret create db-password", value)
             pinned = "--constraint node.name==n1 --detach"
             m1.ok(f"strongroom service create web --secret db-password {pinned}")
@@ -338,7 +343,7 @@ def test_setup_errors_explain_how_to_rejoin_after_a_node_or_manager_is_reinstall
 
         # A new cluster on the manager's machine, while the node keeps running.
         m1.ok(f"{SETUP} --remove")
-        m1.ok("sudo sh -c 'rm -r /var/lib/strongroom* /etc/strongroom /root/unlock.key'")
+        m1.ok(f"sudo sh -c 'rm -r /var/lib/strongroom* /etc/strongroom {KEY_FILE}'")
         m1.ok("rm -r ~/.config/strongroom")
         create_cluster(b"of the new cluster")
         copy_token(again, "strongroom token create --role worker")
@@ -360,7 +365,7 @@ def test_openssl_update_restarts_the_manager_only_if_auto_unlock_is_enabled(mach
     machine.ok(update)
     process = "systemctl show -P MainPID strongroom-manager"
     for way in ("person", "systemd"):
-        machine.ok(f"{SETUP} --unlock {way}")
+        machine.ok(f"{SETUP} --unlock {way} {WITH_KEY_FILE}")
         before = machine.ok(process)
         assert "strongroom-manager" in machine.ok(f"{update} && sudo needrestart -lr a 2>&1")
         assert (machine.ok(process) == before) == (way == "person")
@@ -370,11 +375,12 @@ def test_openssl_update_restarts_the_manager_only_if_auto_unlock_is_enabled(mach
 def test_commands_suggested_by_setup_work_after_the_managers_ip_address_changes(venv):
     with boot_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
         m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
-        (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))
+        report = m1.ok(f"{SETUP} --unlock person {WITH_KEY_FILE} --advertise 10.0.0.1")
+        (unlock,) = re.findall("`(sudo .* unlock)`", report)
         deliver(m1)
         m1.lease("10.0.0.5")
         m1.reboot()
-        m1.ok(f"sudo cat /root/unlock.key | {unlock}")
+        m1.ok(f"sudo cat {KEY_FILE} | {unlock}")
         wait_for_file(m1)
         settings = "/etc/strongroom/manager.toml"
         m1.ok(f"sudo chgrp strongroom {settings} && sudo chmod 640 {settings}")
@@ -405,7 +411,7 @@ def test_join_token_of_the_wrong_role_is_refused_with_working_advice(venv):
     with boot_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
         m1.install_etcd()
         n1.install_etcd()
-        m1.ok(f"{SETUP} --engine etcd --unlock person --unlock-key-file key")
+        m1.ok(f"{SETUP} --engine etcd --unlock person --unlock-key-file key --advertise 10.0.0.1")
         for role in ("worker", "manager"):
             m1.ok(f"strongroom token create --role {role} --name n1 --output {role}")
         for file in ("worker", "manager", "key"):
@@ -420,14 +426,14 @@ def test_join_token_of_the_wrong_role_is_refused_with_working_advice(venv):
 
 @pytest.mark.parametrize("cuts_power", [False, True])
 def test_setup_resumes_after_a_kill_at_every_step(machine, cuts_power):
-    setup = f"{SETUP} --unlock systemd --docker"
+    setup = f"{SETUP} --unlock systemd --docker {WITH_KEY_FILE}"
     keys = set()
     for step in re.findall(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE):
         if step in machine.ok(f"{setup} --dry-run"):  # the last kill may have come after it
             kill_at(machine, setup, step, delay_s=0.1 if cuts_power else 0)
         if cuts_power:
             machine.reboot()
-        keys.add(machine.run("sudo cat /root/unlock.key").stdout)
+        keys.add(machine.run(f"sudo cat {KEY_FILE}").stdout)
     machine.ok(SETUP)
     assert len(keys - {b""}) == 1
     assert list_names(machine, "node") == ["m1"]
@@ -438,7 +444,7 @@ def test_setup_resumes_after_a_kill_at_every_step(machine, cuts_power):
 
 
 def test_resumed_setup_keeps_the_requested_certificate_lifetimes(machine):
-    setup = f"{SETUP} --unlock person --node-ttl 10d --service-ttl 2d"
+    setup = f"{SETUP} --unlock person {WITH_KEY_FILE} --node-ttl 10d --service-ttl 2d"
     first_step = re.search(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE)[1]
     kill_at(machine, setup, first_step)
     machine.ok(SETUP)
@@ -455,7 +461,8 @@ def test_resumed_setup_keeps_the_requested_certificate_lifetimes(machine):
 
 
 def test_setup_resumes_after_kills_between_file_writes(machine):
-    setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
+    flags = f"--unlock systemd {WITH_KEY_FILE}"
+    setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup {flags}"
     kills = 0
     while (done := machine.run(setup.replace("COUNT", str(1 + kills % 2)))).returncode:
         assert done.stderr == b""
@@ -470,7 +477,7 @@ def test_setup_can_be_rerun_after_failing_to_save_the_node_identity_or_cli_confi
     machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
     obstacle = "/var/lib/strongroom-agent/.identity.json.tmp"
     machine.ok(f"sudo mkdir {obstacle}")
-    assert obstacle in expect_refusal(machine, f"{SETUP} --unlock person")
+    assert obstacle in expect_refusal(machine, f"{SETUP} --unlock person {WITH_KEY_FILE}")
     machine.ok(f"sudo rmdir {obstacle}")
     assert "ada cannot write" in expect_refusal(machine, SETUP)
     machine.ok("test ! -e /etc/systemd/contexts && rm .config/strongroom")
@@ -484,16 +491,18 @@ def test_documented_commands_set_up_three_managers_and_two_nodes(venv, engine):
     with boot_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
         for manager in (m1, m2, m3):
             manager.install_etcd()
-        m1.ok(f"{SETUP} --engine {engine} --unlock systemd --unlock-key-file unlock.key")
+        (key,) = re.findall(KEY, type_command(m1, f"{SETUP} --engine {engine}", "person"))
         deliver(m1)
+        open_ports(m1, n1, key)
+        m1.ok("umask 077; cat > unlock.key", key.encode())
         for place, joining in (("more-nodes", (n1, n2)), ("two-more-managers", (m2, m3))):
             for command in read_page_commands(f"grow#{place}"):
                 is_needless = engine == "etcd" and "migrate" in command
                 if command.startswith(SETUP):
                     for new in joining:
                         join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
-                elif not (find_covering_test("grow", command) or is_needless):
-                    m1.ok(command)
+                elif "strongroom" in command and not is_needless:
+                    type_command(m1, command)
         assert sorted(list_names(m1, "manager")) == ["m1", "m2", "m3"]
         for joined in (m2, n1):
             assert "create" not in joined.ok(SETUP)
@@ -516,9 +525,33 @@ def test_documented_commands_set_up_three_managers_and_two_nodes(venv, engine):
         wait_for_file(n1, path=FILE.replace("web", "red"))
 
 
+def list_listening_hosts(machine):
+    return set(re.findall(r"(\S+):744[345]\s", machine.ok("ss -Hltn")))
+
+
+def open_ports(first, other, key):
+    """Check that a new installation is closed and says so, and then open it as the guide does."""
+    (command,) = read_page_commands("grow#open-the-ports")
+    advice = command.replace("10.0.0.1", "HOST")
+    assert list_listening_hosts(first) == {"127.0.0.1"}
+    assert "has the key of admin" not in first.run("sudo strongroom doctor").stdout.decode()
+    assert advice in first.ok("strongroom token create --role worker --output early 2>&1")
+    other.ok("umask 077; cat > early", first.run("cat early").stdout)
+    assert advice in expect_refusal(other, f"{SETUP} --manager 10.0.0.1 --token-file early")
+
+    assert "unlock key" in expect_refusal(first, command)
+    assert list_listening_hosts(first) == {"127.0.0.1"}
+    type_command(first, command, key=key)
+    assert list_listening_hosts(first) == {"0.0.0.0"}  # noqa: S104
+    assert "10.0.0.1:7444" in first.ok("strongroom manager ls")
+    assert "has the key of admin" in first.run("sudo strongroom doctor").stdout.decode()
+    assert advice not in first.ok("strongroom token create --role worker --output late 2>&1")
+    assert first.run(f"sudo cat {FILE}").stdout == VALUE
+
+
 def join(first, machine, command, *, with_kills):
-    # A killed run cannot be given a key at its prompt. test_setup_keys.py joins with `-`.
-    command = command.replace("--unlock-key-file -", "--unlock-key-file unlock.key")
+    if with_kills and "--role" in command:  # a killed run cannot be given a key at its prompt
+        command += " --unlock-key-file unlock.key"
     for file in re.findall(r"-file (\S+)", command):
         machine.ok(f"umask 077; cat > {file}", first.run(f"sudo cat {file}").stdout)
     if with_kills:
@@ -526,5 +559,7 @@ def join(first, machine, command, *, with_kills):
         kill_at(machine, command + unlock, "copy this installation")
         assert "has begun to join" in expect_refusal(machine, f"{SETUP} --unlock person")
         kill_at(machine, command, "join the cluster", delay_s=1 if machine.name == "m2" else 0.2)
-    assert "ready: " in type_command(machine, command, "systemd")
+    assert "ready: " in type_command(
+        machine, command, "systemd", first.ok("sudo cat unlock.key").strip()
+    )
     machine.ok(command)

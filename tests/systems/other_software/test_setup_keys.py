@@ -8,7 +8,10 @@ import pytest
 
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.host.booted import boot_machines
+from tests.harness.host.pasting import reply_to_prompts, with_terminal
 from tests.systems.other_software.setup_steps import (
+    KEY_FILE,
+    WITH_KEY_FILE,
     deliver,
     expect_refusal,
     list_names,
@@ -34,13 +37,13 @@ def read_key(machine, command, stdin=b""):
     return piped.encode()
 
 
-def interrupt_at(machine, command, method, patch="pass"):
+def interrupt_at(machine, command, method):
     """Run the `strongroom setup` command line `command`, patched to kill itself when it calls the
     `LocalManager` method named `method`. Return what it had written to standard output.
     """
     program = (
-        "import os, runpy; from strongroom.cluster.features.setup import choices, local_manager; "
-        f"local_manager.LocalManager.{method} = lambda _: os.kill(os.getpid(), 9); {patch}; "
+        "import os, runpy; from strongroom.cluster.features.setup import local_manager; "
+        f"local_manager.LocalManager.{method} = lambda _: os.kill(os.getpid(), 9); "
         "runpy.run_module('strongroom', run_name='__main__')"
     )
     done = machine.run(command.replace("strongroom setup", f'python -Bc "{program}" setup'))
@@ -65,7 +68,7 @@ def test_setup_can_print_the_unlock_key_to_a_pipe_instead_of_saving_a_key_file(m
 
 def test_setup_resumed_before_cluster_creation_prints_a_new_unlock_key(machine):
     void = interrupt_at(machine, f"{SETUP} --unlock systemd {NO_FILE}", "create_cluster")
-    assert "do not redirect" in expect_refusal(machine, f"{SETUP} > setup.log")
+    assert "redirected to a file" in expect_refusal(machine, f"{SETUP} > setup.log")
     key = read_key(machine, f"{SETUP} 2> setup.log")
     assert "that key is void" in machine.ok("cat setup.log")
     machine.ok(VERIFY, key)
@@ -74,18 +77,24 @@ def test_setup_resumed_before_cluster_creation_prints_a_new_unlock_key(machine):
 
 
 @pytest.mark.threat("T-219")
-@pytest.mark.control("T-219", without="cluster/features/setup/choices.py::choose_key_file")
-def test_resumed_setup_remembers_not_to_write_a_key_file(machine):
-    for command in (f"{SETUP} --unlock person {NO_FILE}", SETUP):
-        interrupt_at(machine, command, "create_cluster")
+def test_setup_on_a_terminal_creates_the_cluster_only_after_the_key_was_pasted_back(machine):
+    def copy_wrongly(key):
+        assert machine.run("sudo test -e /var/lib/strongroom/seal").returncode == 1
+        return key[:-1]
+
+    words = machine.words(with_terminal(SETUP))
+    assert reply_to_prompts(words, copy=copy_wrongly).code == 1
+    assert reply_to_prompts(words, copy=lambda _: "\N{END OF TEXT}").code != 0  # Ctrl-C
+    assert "not a terminal" in expect_refusal(machine, SETUP)
+    assert machine.run("sudo test -e /var/lib/strongroom/seal").returncode == 1
+    screen = reply_to_prompts(words)
+    assert screen.code == 0, screen.text
+    machine.ok(VERIFY, screen.key.encode())
     assert find_key_files(machine) == []
-    forget = "choices.choose_key_file = lambda *_: choices.Path(choices._DEFAULT_KEY_FILE)"
-    interrupt_at(machine, SETUP, "create_cluster", forget)
-    assert find_key_files(machine) == ["/root/unlock.key"]
 
 
 def test_setup_resumed_after_cluster_creation_requires_the_unlock_key(machine):
-    key = interrupt_at(machine, f"{SETUP} --unlock person {NO_FILE}", "wait_until_serving")
+    key = interrupt_at(machine, f"{SETUP} --unlock person {NO_FILE}", "wait_until_started")
     assert "its unlock key is valid" in expect_refusal(machine, SETUP)
     assert machine.ok(SETUP, key) == ""
     deliver(machine)
@@ -94,7 +103,7 @@ def test_setup_resumed_after_cluster_creation_requires_the_unlock_key(machine):
 
 def test_setup_can_start_over_if_the_unlock_key_of_an_interrupted_run_is_lost(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
-    interrupt_at(machine, setup, "wait_until_serving")
+    interrupt_at(machine, setup, "wait_until_started")
     for command in read_page_commands("install#remove-strongroom"):
         machine.run(command)
     machine.ok(VERIFY, read_key(machine, setup))
@@ -102,8 +111,8 @@ def test_setup_can_start_over_if_the_unlock_key_of_an_interrupted_run_is_lost(ma
 
 
 def test_setup_reminds_the_user_to_shred_an_unlock_key_left_on_disk(machine):
-    report = machine.ok(f"{SETUP} --unlock person")
-    assert find_key_files(machine) == ["/root/unlock.key"]
+    report = machine.ok(f"{SETUP} --unlock person {WITH_KEY_FILE}")
+    assert find_key_files(machine) == [KEY_FILE]
     (erase,) = re.findall("`(sudo shred .*?)`", report)
     assert erase in machine.ok(f"{SETUP} {NO_FILE} 2>&1")
     machine.ok(erase)
@@ -113,8 +122,8 @@ def test_setup_reminds_the_user_to_shred_an_unlock_key_left_on_disk(machine):
 
 def test_systemd_credential_is_zeroed_when_replaced_or_deleted(machine):
     machine.ok(f"{SETUP} --unlock systemd {NO_FILE}")
-    rotated = machine.ok("strongroom key unlock rotate first --output -")
-    key = re.search(r"SRUNLK-\S+", rotated)[0].encode()
+    key = read_key(machine, "strongroom key unlock add second --output -")
+    machine.ok(f"{VERIFY} && strongroom key unlock rm first", key)
     for way in ("systemd", "person"):
         # O_PATH keeps the file's blocks, and does not count as a reader.
         old = os.open(f"{machine.disk}{CREDENTIAL}", os.O_PATH)
@@ -130,7 +139,7 @@ def test_setup_joins_a_cluster_or_restores_a_backup_without_an_unlock_key_file(v
         setup = f"{SETUP} --unlock person {NO_FILE}"
         m1.install_etcd()
         m2.install_etcd()
-        key = read_key(m1, f"{setup} --engine etcd")
+        key = read_key(m1, f"{setup} --engine etcd --advertise 10.0.0.1")
         token = m1.ok("strongroom token create --role manager --name m2")
         m2.ok("umask 077; cat > token", token.encode())
         m2.ok(f"{setup} --role manager --manager 10.0.0.1 --token-file token", key)

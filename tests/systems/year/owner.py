@@ -3,7 +3,6 @@
 
 import json
 import re
-import shlex
 import time
 from contextlib import ExitStack, contextmanager
 
@@ -11,6 +10,7 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
 from tests.harness.documentation.pages import read_section
 from tests.harness.host.booted import BootedMachine, create_bootable_network
+from tests.harness.host.pasting import reply_to_prompts, with_terminal
 from tests.harness.network.netns import enter_network_of
 from tests.harness.servers.postgresql import run_postgresql
 from tests.systems.year import packages
@@ -78,6 +78,12 @@ class Owner:
         packages.check_out(machine, commit)
         machine.ok(f"set -e; cd clone\n{INSTALL}")
 
+    def set_up_first_machine(self, commit=None):
+        """Install m1 with the README's commands. The previous release writes a key file then."""
+        machine = self.add_machine("m1", "10.0.0.1", commit)
+        self.type(machine, FIRST_SETUP)
+        self.unlock_key = self.unlock_key or machine.ok("sudo cat /root/unlock.key").strip()
+
     def pass_days(self, days):
         self.days_ago -= days
         for machine in self.machines.values():
@@ -87,16 +93,16 @@ class Owner:
 
     def type(self, machine, command):
         """Run a command on a pseudo-terminal of `machine`, assert that it succeeds, and return its
-        output. If `strongroom setup` asks who should unlock the manager, reply `systemd`.
+        output. If `strongroom setup` asks who should unlock the manager, reply `systemd`. If it
+        asks for the unlock key, paste that.
         """
         self.typed.append(command)
-        done = machine.run(f"script -qec {shlex.quote(command)} /dev/null", b"systemd\n")
-        output = re.sub(r"\r|\x1b\[J", "", done.stdout.decode()).removeprefix("systemd\n")
-        print(f"{machine.name}$ {command}\n{output}")
-        assert done.returncode == 0, (machine.name, command, output)
-        if shown := re.search(r"SRUNLK-\S+", output):
-            self.unlock_key = shown[0]
-        return output
+        words = machine.words(with_terminal(command))
+        screen = reply_to_prompts(words, unlock="systemd", key=self.unlock_key)
+        print(f"{machine.name}$ {command}\n{screen.text}")
+        assert screen.code == 0, (machine.name, command, screen.text)
+        self.unlock_key = screen.key or self.unlock_key
+        return screen.text
 
     def find_advice(self, machine, command, pattern):
         """Return the fix that a diagnostic command, such as `strongroom status`, suggests.
@@ -116,7 +122,7 @@ class Owner:
 
     @staticmethod
     def name_key_file(command):
-        """Let `command` read the file of `copy_unlock_key`, as `type` cannot paste a key."""
+        """Let `command` read the file of `copy_unlock_key`."""
         return command.replace("--unlock-key-file -", "--unlock-key-file unlock.key")
 
     def copy_unlock_key(self, target):
@@ -221,7 +227,6 @@ def growth_to_three_managers(owner, commit=None):
     for number in (2, 3):
         machine = owner.add_machine(f"m{number}", f"10.0.0.{number}", commit)
         owner.copy(m1, machine, f"m{number}.token")
-        owner.copy_unlock_key(machine)
-        owner.type(machine, owner.name_key_file(join.replace("m2", machine.name)))
+        owner.type(machine, join.replace("m2", machine.name))
         owner.install_hook(machine)
     assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]

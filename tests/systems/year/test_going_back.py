@@ -10,7 +10,7 @@ from strongroom import __version__
 from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.release.history import PREVIOUS_VERSION
-from tests.systems.year.owner import FIRST_SETUP, growth_to_three_managers, new_owner
+from tests.systems.year.owner import growth_to_three_managers, new_owner
 from tests.systems.year.packages import PREVIOUS_COMMIT
 
 pytestmark = pytest.mark.needs_root
@@ -50,7 +50,7 @@ def an_upgrade_of_all_managers(owner):
 
 def test_going_back_and_upgrading_again_cause_no_failed_login_and_keep_rotated_passwords():
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", PREVIOUS_COMMIT), FIRST_SETUP)
+        owner.set_up_first_machine(PREVIOUS_COMMIT)
         owner.deploy()
         owner.live_through(three_managers_of_the_previous_release)
         owner.live_through(an_upgrade_of_the_first_manager)

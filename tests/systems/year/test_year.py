@@ -21,7 +21,7 @@ from tests.harness.documentation.pages import read_section
 from tests.harness.release.history import PREVIOUS_VERSION
 from tests.systems.year import packages
 from tests.systems.year.application import Application
-from tests.systems.year.owner import FIRST_SETUP, SECRETS, growth_to_three_managers, new_owner
+from tests.systems.year.owner import SECRETS, growth_to_three_managers, new_owner
 
 pytestmark = pytest.mark.needs_root
 
@@ -44,7 +44,9 @@ def an_upgrade(owner):
 def a_second_node(owner):
     n1 = owner.add_machine("n1", "10.0.0.11")
     create_token, join = read_page_commands("grow#more-nodes")[:2]
-    owner.type(owner.desk, create_token)
+    # An installation of the previous release keeps its open ports, so it is not told this.
+    if "--advertise" in owner.type(owner.desk, create_token):
+        owner.type(owner.desk, *read_page_commands("grow#open-the-ports"))
     owner.copy(owner.desk, n1, "nodes.token")
     owner.type(n1, join)
     owner.desk.ok(f"strongroom service create worker {SECRETS} --constraint node.name==n1")
@@ -193,7 +195,7 @@ DAYS = {idle_days: 31, a_late_clock: 14, a_missing_backup_disk: 2}
 YEAR = {
     # Each event, and the most commands that it may take.
     an_upgrade: 2,
-    a_second_node: 2,
+    a_second_node: 3,
     a_restart_of_the_manager: 0,
     a_restart_of_the_agents: 0,
     a_rotation_by_hook: 1,
@@ -216,7 +218,7 @@ def test_installation_survives_a_year_of_upgrades_outages_and_restores():
     events = [event for name, event in names.items() if name in chosen]
     with new_owner(days_ago=sum(DAYS.get(event, 0) for event in events)) as owner:
         commit = packages.PREVIOUS_COMMIT if an_upgrade in events else None
-        owner.type(owner.add_machine("m1", "10.0.0.1", commit), FIRST_SETUP)
+        owner.set_up_first_machine(commit)
         owner.deploy()
         for event in events:
             owner.live_through(event)
@@ -233,7 +235,7 @@ def test_application_can_log_in_after_all_machines_fail_and_a_backup_is_restored
         owner.desk.ok("strongroom backup create last.backup")
 
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1"), FIRST_SETUP)
+        owner.set_up_first_machine()
         owner.deploy()
         owner.live_through(a_backup)  # its rotation revokes the backup's password
         owner.live_through(a_restore_onto_a_new_machine)

@@ -38,7 +38,8 @@ def test_comment_on_a_suggested_command_is_not_wrapped_if_the_format_flag_is_giv
 
 @pytest.mark.parametrize("for_people", [True, False])
 def test_new_key_is_shown_but_a_token_is_written_to_a_file(for_people: bool) -> None:
-    key, token = (["x", "--output", file] for file in ("first.key", "ada.token"))
+    key = ["key", "unlock", "rotate", "first", "--output", "first.key"]
+    token = ["x", "--output", "ada.token"]
     commands = PrintedCommands(for_people=for_people)
-    assert commands.format(key) == "strongroom x --output -"
+    assert commands.format(key) == "strongroom key unlock rotate first"
     assert commands.format(token) == "strongroom x --output ada.token"

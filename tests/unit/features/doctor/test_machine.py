@@ -194,6 +194,12 @@ def test_leftover_unlock_keys_tokens_and_admin_contexts_are_reported(tmp_path: P
     )
 
 
+def test_admin_context_is_not_reported_while_the_manager_listens_on_loopback(tmp_path: Path):
+    write_context(tmp_path, "default", "admin")
+    (check,) = left_behind_checks([tmp_path], tmp_path, tmp_path, NOW_S, has_open_ports=False)
+    assert check.strength is Strength.SECURE
+
+
 @pytest.mark.needs_root
 def test_search_for_leftover_credentials_continues_past_an_unreadable_home_directory() -> None:
     with tempfile.TemporaryDirectory() as name:
