@@ -34,12 +34,6 @@ PATHS_ONLY = "paths"
 Each service sees its own files in /run/secrets, but can also read the files of other services.
 """
 NO_ISOLATION = "none"
-SWAP = "swap"
-"""The reason that the agent reports when it cannot isolate services because of swap.
-
-Isolation needs a tmpfs that is never written to disk. While swap is active, that requires the mount
-option `noswap`, which is not always available.
-"""
 
 
 def get_dev_directory() -> str:

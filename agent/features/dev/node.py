@@ -37,22 +37,16 @@ def find_isolation(secrets: Path) -> str:
     Checking the uid is not enough, because root in a container might lack permission to mount. So
     this function tries a test mount in the directory `secrets`.
     """
-    if _can_isolate(secrets, allow_swap=False):
+    if os.geteuid() == 0 and succeeds_in_child(lambda: _try_isolating(secrets)):
         return dev_paths.FULL_ISOLATION
     return dev_paths.PATHS_ONLY if can_enter_user_namespace() else dev_paths.NO_ISOLATION
 
 
-def _can_isolate(secrets: Path, *, allow_swap: bool) -> bool:
-    return os.geteuid() == 0 and succeeds_in_child(
-        lambda: _try_isolating(secrets, allow_swap=allow_swap)
-    )
-
-
-def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
+def _try_isolating(secrets: Path) -> None:
     """Try the system calls that isolate a service, and raise an exception if any is refused.
 
     Run this in a child process, because it changes the process's namespaces and uid. A test tmpfs
-    is mounted in the directory `secrets`. `allow_swap` permits a tmpfs that can be swapped to disk.
+    is mounted in the directory `secrets`.
     """
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
@@ -61,7 +55,7 @@ def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
     linux.unmount("/proc", linux.MNT_DETACH)
     ids = IdRange()
     mount = ServiceMount.create_kernel(
-        secrets, "probe", ids.first, ids.first, 65_536, 16, allow_swap=allow_swap
+        secrets, "probe", ids.first, ids.first, 65_536, 16, allow_swap=True
     )
     mount.publish(())
     mount.revoke()
@@ -80,12 +74,14 @@ def main(name: str, join_address: str, *keep_alive: str) -> int:
     secrets = Path(dev_paths.get_dev_directory(), dev_paths.SECRETS)
     secrets.mkdir(mode=0o711)
     isolation = find_isolation(secrets)
-    is_isolated = isolation == dev_paths.FULL_ISOLATION
-    is_swap_the_obstacle = not is_isolated and _can_isolate(secrets, allow_swap=True)
     checks = harden_process()
-    print_result(f"{isolation} {dev_paths.SWAP if is_swap_the_obstacle else ''}\n")
+    print_result(f"{isolation}\n")
     config = AgentConfig(given_root=secrets, keep_alive=keep_alive)
-    if not is_isolated:
+    if isolation == dev_paths.FULL_ISOLATION:
+        # Each tmpfs still gets `noswap` if the kernel has it. If not, the files could be swapped
+        # without isolation too, so there is no reason to give that up as well.
+        config = replace(config, allow_swap=True)
+    else:
         config = replace(config, mounts=MountKind.GIVEN, unisolated=True)
     try:
         token = JoinToken.read(SecretBytes(sys.stdin.buffer.read()))

@@ -65,11 +65,6 @@ class DevCluster:
         self.page_address = ""
         self.isolation = ""
         """How well the agent can isolate services: one of the constants in `dev_paths`."""
-        self.obstacle = ""
-        """The reason why the agent cannot isolate services from each other, or "".
-
-        The only reported reason is `dev_paths.SWAP`, which means that swap is on.
-        """
         self.is_swappable = True
         """Whether the kernel may swap the cluster's store and key files to disk."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -102,7 +97,7 @@ class DevCluster:
         draft = tokens.TokenDraft(role="worker", name=NODE, ttl_s=600)
         token = admin_socket.send(self._admin_socket, tokens.create_token(body=draft))
         self._send("agent", present(token["token"], "token").encode())
-        self.isolation, _, self.obstacle = self._read_line("agent").partition(" ")
+        self.isolation = self._read_line("agent")
         self._wait_until("the node is ready", self._is_node_ready)
         self.page_address = self._read_line("page")
 

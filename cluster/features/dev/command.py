@@ -107,9 +107,7 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
         if warning := describe_other_port(cluster.page_address, os.environ):
             lines += fit_error(warning, sys.stderr).splitlines()
     is_swapped = cluster.is_swappable and bool(active_swaps())
-    if warning := describe_missing_isolation(
-        cluster.isolation, cluster.obstacle, is_swapped=is_swapped
-    ):
+    if warning := describe_missing_isolation(cluster.isolation, is_swapped=is_swapped):
         lines += fit_error(warning, sys.stderr).splitlines()
     if not is_brief and sys.stderr.isatty():
         if docker_exec := format_docker_exec():
@@ -137,24 +135,20 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
     )
 
 
-def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped: bool) -> str:
+def describe_missing_isolation(isolation: str, *, is_swapped: bool) -> str:
     """Return a warning about the protections that this dev cluster lacks, or "".
 
     - `isolation` is the level of isolation between services, such as `dev_paths.NO_ISOLATION`.
-    - `obstacle` is `dev_paths.SWAP` if swap prevents full isolation.
     - `is_swapped` is true if keys and files could be swapped to disk.
     """
     if isolation == dev_paths.FULL_ISOLATION:
-        return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
-    reason, advice = "this account cannot mount file systems", ""
-    if obstacle == dev_paths.SWAP:
-        reason = "swap is on and tmpfs lacks `noswap` (Linux before 6.4, or a user namespace)"
-        advice = " For isolation, run `swapoff -a` as root of the host, and start again."
+        return "Swap is active, and keys and files may be written to it." if is_swapped else ""
     line = (
-        f"No isolation, because {reason}: services share your uid and can read each other's files"
+        "No isolation, because this account cannot mount file systems: services share your uid and "
+        "can read each other's files"
     )
     if isolation == dev_paths.NO_ISOLATION:
         line += "; `exec` has no /run/secrets"
     if is_swapped:
         line += "; keys and files may be swapped to disk"
-    return f"{line}.{advice}"
+    return f"{line}."

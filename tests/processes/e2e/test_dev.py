@@ -230,23 +230,17 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 
 @pytest.mark.needs_root
-def test_dev_cluster_runs_without_service_isolation_if_secrets_could_be_swapped_to_disk(user):
-    """To isolate services, `strongroom dev` needs a tmpfs for each that is never swapped to disk.
-
-    The test imitates a kernel without the `noswap` mount option. With swap on, `dev` must warn that
-    there is no isolation and suggest `swapoff`. With swap off, it must isolate services.
-    """
-    script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
-    done = run_script(user, script, without_noswap(user.home, has_swap=True))
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == b"0\nc4nary-value", done.stderr
-    (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
-    assert "swapoff" in line
-    assert "cannot mount" not in line
-
-    done = run_script(user, script, without_noswap(user.home, has_swap=False))
+@pytest.mark.parametrize("has_swap", [True, False])
+def test_dev_as_root_isolates_services_even_if_their_files_can_be_swapped(user, has_swap):
+    """The test imitates a kernel without the `noswap` mount option."""
+    inside = 'id -u; cat /run/secrets/db; ls "$0" >/dev/null && echo " and the others"; true'
+    script = (
+        f"{CREATE}strongroom-agent exec --service web -- sh -c '{inside}' \"$STRONGROOM_DEV/var\""
+    )
+    done = run_script(user, script, without_noswap(user.home, has_swap=has_swap))
     assert re.fullmatch(rb"\d{5}\nc4nary-value", done.stdout), done.stderr
     assert "No isolation" not in done.stderr
+    assert ("Swap is active" in done.stderr) == has_swap
 
 
 @pytest.mark.needs_root
