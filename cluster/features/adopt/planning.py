@@ -19,7 +19,6 @@ merges the override with the user's files as planned.
 
 import posixpath
 import re
-import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -60,6 +59,7 @@ from strongroom.cluster.protocol.ids import check_target
 
 _USUAL_DIRECTORY: Final = "/run/secrets"
 _OTHER_DIRECTORY: Final = "/run/strongroom"
+_READ_BY_ALL: Final = 0o444
 _SHELL_NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _REPLACED: Final = frozenset({"environment", "secrets", "volumes", *WORD_FIELDS})
 """The fields of a service that the compose override file may change."""
@@ -337,6 +337,15 @@ class _ServicePlanner:
         taken += [
             text.partition(":")[0] for _, text in project.walk_texts(self._service.get("tmpfs"))
         ]
+        # A volume has one owner and mode. So it takes private files only if they agree in both, and
+        # if it has no other credentials, which every user of the container could read before.
+        accesses = [self._find_access(entry) for entry in movable]
+        in_texts = len(self._findings.credentials()) - len(self._findings.files)
+        wanted = [*accesses, *([before.volume_options] if before else [])]
+        is_mixed = any(accesses) and (in_texts > 0 or wanted.count(wanted[0]) < len(wanted))
+        if is_mixed:
+            staying = entries
+            taken += map(_target_of, entries)
         # The volume would cover, or collide with, whatever else is mounted in its directory.
         free = [
             directory
@@ -346,6 +355,11 @@ class _ServicePlanner:
         for entry, credential in list(self._findings.files):
             if entry not in movable:
                 reason = f"its target is not a plain file name in {_USUAL_DIRECTORY}"
+            elif is_mixed and self._find_access(entry):
+                reason = (
+                    "it is private, and a volume has one owner and mode for all of a service's "
+                    "credentials; see docs/how-to/adopt.md#what-cannot-be-moved"
+                )
             elif _USUAL_DIRECTORY not in free:
                 reason = f"something that stays is mounted in {_USUAL_DIRECTORY}"
             elif before is not None:
@@ -371,31 +385,28 @@ class _ServicePlanner:
             self._name,
             object_name(prefix, self._name),
             free[0],
-            volume_options=self._private_file_options(files),
+            volume_options=accesses[0] if files else {},
             files=tuple(files),
             other_secrets=tuple(others if files else ()),
         )
 
-    def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
-        """Return volume options that preserve the owner and mode of private secret files.
+    def _find_access(self, entry: project.Tree) -> dict[str, str]:
+        """Return the volume options that keep the owner and mode of a `secrets:` entry's file.
 
-        Some programs refuse a key file that other users can read. A volume has only one owner and
-        mode, though. So options are returned only if all the service's credentials are private
-        files that agree in both.
+        Returns no options if every user of the container can read the file. Compose mounts a file
+        of the host as it is. It applies the entry's `uid`, `gid` and `mode` to other secrets.
         """
-        entries = [
-            project.mapping(self._resolved.configuration, "secrets", file.key) for file in files
-        ]
-        statuses = [Path(str(entry["file"])).stat() for entry in entries if "file" in entry]
-        owners = {
-            (status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode) & 0o444)
-            for status in statuses
-        }
-        if len(owners) == 1 and len(statuses) == len(self._findings.credentials()):
-            uid, gid, mode = owners.pop()
-            if not mode & stat.S_IROTH:
-                return {"uid": str(uid), "gid": str(gid), "mode": f"{mode:04o}"}
-        return {}
+        source = project.mapping(self._resolved.configuration, "secrets", str(entry.get("source")))
+        if "file" in source:
+            status = Path(str(source["file"])).stat()
+            uid, gid, mode = str(status.st_uid), str(status.st_gid), status.st_mode
+        else:
+            uid, gid = str(entry.get("uid") or 0), str(entry.get("gid") or 0)
+            # Compose prints a mode as a number, or in later releases as octal digits.
+            given = entry.get("mode", _READ_BY_ALL)
+            mode = given if isinstance(given, int) else int(str(given), 8)
+        mode &= _READ_BY_ALL
+        return {} if mode == _READ_BY_ALL else {"uid": uid, "gid": gid, "mode": f"{mode:04o}"}
 
     def _refuse_other_fields(self) -> None:
         """Raise InvalidRequest if one of the service's passwords is also in an unsupported field.

@@ -41,7 +41,7 @@ class AdoptedProject:
         adoption = Adoption("shop", "n1", "owner", Corrections(**corrections))
         self.plan = make_plan(self.resolved, adoption, IMAGES.get, harmless)
         self.override = render_override(self.plan.adoption)
-        result = self.project.resolve(self.override)
+        result = self.project.resolve(self.override if self.plan.new else "")
         check_result(self.resolved, self.plan, result)
         self.services = services_of(result)
         self.values = {credential.secret: credential.value for credential in self.plan.new}

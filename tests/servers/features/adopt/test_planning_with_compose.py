@@ -219,6 +219,68 @@ def test_adopt_mounts_its_volume_elsewhere_if_compose_secrets_still_use_the_defa
     assert private[-1].volume_options["mode"] == "0400"
 
 
+PRIVATE = '{source: key, uid: "1000", gid: "50", mode: 0440}'
+
+
+def adopt_secrets(tmp_path, entries, environment="{}"):
+    compose = f"""\
+services:
+  web: {{image: app, secrets: [{entries}], environment: {environment}}}
+secrets:
+  key: {{environment: FIRST}}
+  other: {{environment: SECOND}}
+"""
+    files = {"compose.yaml": compose, ".env": "FIRST=first-value\nSECOND=second-value\n"}
+    return AdoptedProject(tmp_path, files)
+
+
+@pytest.mark.parametrize(
+    ("entries", "options"),
+    [
+        ("key", {}),
+        ('{source: key, uid: "1000"}, {source: other, mode: 0644}', {}),
+        ("{source: key, mode: 0600}", {"uid": "0", "gid": "0", "mode": "0400"}),
+        (
+            f"{PRIVATE}, {PRIVATE.replace('key', 'other')}",
+            {"uid": "1000", "gid": "50", "mode": "0440"},
+        ),
+    ],
+)
+def test_moved_secret_keeps_the_owner_and_mode_of_its_entry(tmp_path, entries, options):
+    (move,) = adopt_secrets(tmp_path, entries).plan.adoption.moves
+    assert move.volume_options == options
+
+
+@pytest.mark.parametrize("other", ["other", '{source: other, uid: "33", gid: "50", mode: 0440}'])
+def test_secrets_stay_if_one_volume_cannot_keep_their_owners_and_modes(tmp_path, other):
+    shop = adopt_secrets(tmp_path, f"{PRIVATE}, {other}")
+    assert shop.plan.adoption.moves == ()
+    assert set(shop.left) == {("web", "key"), ("web", "other")}
+
+
+def test_private_secret_stays_when_a_variable_of_its_service_moves(tmp_path):
+    shop = adopt_secrets(tmp_path, PRIVATE, "{API_TOKEN: third-value}")
+    before = shop.resolved.configuration["services"]["web"]["secrets"]
+    assert shop.services["web"]["secrets"] == before
+    assert list(shop.values.values()) == ["third-value"]
+    assert "FIRST=first-value" in shop.remove_originals()[".env"]
+    assert shop.plan_again().left == shop.plan.left
+
+
+def test_private_file_stays_when_a_variable_of_its_service_moves(tmp_path):
+    compose = """\
+services:
+  web: {image: app, secrets: [key], environment: {API_TOKEN: second-value}}
+secrets:
+  key: {file: key.txt}
+"""
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose, "key.txt": "first-value"})
+    (shop.directory / "key.txt").chmod(0o600)
+    plan = make_plan(shop.resolved, Adoption("shop", "n1", "owner"), IMAGES.get)
+    assert [credential.key for credential in plan.new] == ["API_TOKEN"]
+    assert [left.names for left in plan.left] == [("key",)]
+
+
 @pytest.mark.parametrize(
     "use",
     [
