@@ -18,6 +18,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import redirect_stdout
+from functools import cached_property
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -78,7 +79,7 @@ from strongroom.cluster.features.adopt.report import (
 )
 from strongroom.cluster.features.adopt.rotation import Rotation, list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
-from strongroom.cluster.features.adopt.updates import add_restarts, plan_updates
+from strongroom.cluster.features.adopt.updates import plan_updates
 from strongroom.cluster.features.adopt.waiting import await_files
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, NotFound
@@ -107,10 +108,9 @@ def _check_flags(args: Namespace) -> None:
     corrections = (args.include, args.exclude, args.harmless, args.secret_name, args.prefix)
     if args.remove_originals and any(corrections):
         raise InvalidRequest("corrections go with the plan and --apply; leave them out here")
-    if args.remove_originals and args.restart_on_change:
-        raise InvalidRequest(
-            "--restart-on-change goes with the plan and --apply; leave it out here"
-        )
+    if args.remove_originals and (args.restart_on_change or args.no_restart_on_change):
+        flag = "--restart-on-change" if args.restart_on_change else "--no-restart-on-change"
+        raise InvalidRequest(f"{flag} goes with the plan and --apply; leave it out here")
     if args.remove_originals and args.hook_network:
         raise InvalidRequest("--hook-network goes with the plan and --apply; leave it out here")
     for _, name in args.secret_name:
@@ -152,13 +152,27 @@ class _Run:
         )
         if updates.are_due and self._is_edited:
             plan = self._leave_out_new(plan)  # their refusal must not hold up the updates
-        plan.adoption = self._add_networks(add_restarts(args, self._resolved, plan.adoption))
+        plan.adoption = self._add_networks(self._add_restarts(plan.adoption))
         plan.merges = updates.merges
         plan.repaired = [*updates.repair.wrapped, *updates.rewritten]
         return plan
 
+    def _add_restarts(self, adoption: Adoption) -> Adoption:
+        configuration = self._resolved.configuration
+        adoption = restarts.follow_flags(self._args, configuration, adoption)
+        services = restarts.find_default_restarts(configuration, self._updates.adoption, adoption)
+        if services and self._agent_can_restart:
+            return restarts.add_restarts(adoption, configuration, services)
+        return adoption
+
+    @cached_property
+    def _agent_can_restart(self) -> bool:
+        connection, node = self._connection, self._before.node
+        return connection is not None and storing.can_restart_containers(connection, node)
+
     def _list_plan_notes(self) -> list[str]:
         before, after = self._before, self._plan.adoption
+        can_restart = before != after and self._agent_can_restart
         return [
             *self._updates.notes,
             *(
@@ -166,7 +180,7 @@ class _Run:
                 for name in after.networks
                 if name not in before.networks
             ),
-            *restarts.list_restart_notes(before, after),
+            *restarts.list_restart_notes(before, after, agent_can_restart=can_restart),
             *list_leaks(before.moves, self._plan.leaked, self._project.override.name),
         ]
 

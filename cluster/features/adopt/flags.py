@@ -52,11 +52,18 @@ def add_adopt(verbs: arguments.Verbs) -> None:
         help="check the containers and the backup, then remove the moved values from the "
         "project's files",
     )
-    verb.add_switch(
+    restarts = verb.add_mutually_exclusive_group()
+    restarts.add_argument(
         "--restart-on-change",
-        help="restart each container that gets its secrets through a wrapper "
-        "script when they change; also works for a project that is already adopted; the "
-        "agent needs --engine-socket",
+        action="store_true",
+        help="restart each container that gets its secrets through a wrapper script when they "
+        "change, also if it was moved earlier; the agent needs --engine-socket (default: for newly "
+        "moved services, if the node's agent can restart containers)",
+    )
+    restarts.add_argument(
+        "--no-restart-on-change",
+        action="store_true",
+        help="restart none of these containers, also if it was moved earlier",
     )
     verb.add_repeatable(
         "--hook-network",

@@ -272,7 +272,9 @@ class Adoption(Struct, frozen=True, omit_defaults=True):
     corrections: Corrections = Corrections()
     moves: tuple[Move, ...] = ()
     restarts: bool = False
-    """Whether `compose adopt` was ever run with `--restart-on-change` for this project."""
+    """Whether `--restart-on-change` was given, and `--no-restart-on-change` not since."""
+    declines_restarts: bool = False
+    """Whether `--no-restart-on-change` was given, and `--restart-on-change` not since."""
     networks: dict[str, tuple[str, ...]] = {}
     """The `networks:` list in the override file, for each service given to `--hook-network`."""
 

@@ -51,6 +51,7 @@ def list_steps_after_plan(args: Namespace) -> NextSteps:
     ]
     words = [word for flag, values in flags for value in values for word in (flag, value)]
     words += ["--restart-on-change"] if args.restart_on_change else []
+    words += ["--no-restart-on-change"] if args.no_restart_on_change else []
     steps = NextSteps()
     purpose = "To store the passwords and write the override file, run"
     steps.add(

@@ -29,7 +29,7 @@ from strongroom.cluster.protocol import errors, read_once
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.api.labels import LabelChange
-from strongroom.cluster.protocol.api.nodes import list_nodes
+from strongroom.cluster.protocol.api.nodes import inspect_node, list_nodes
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
@@ -59,6 +59,17 @@ def choose_node(connection: Connection, named: str | None) -> str:
     raise errors.NodeNotFound(
         f"there is no node {wanted}; add --node with this machine's name in `strongroom node ls`"
     )
+
+
+def can_restart_containers(connection: Connection, node: str) -> bool:
+    """Return whether the agent of `node` is known to be able to restart containers.
+
+    Otherwise it might refuse a volume that asks for restarts, and the container could not start.
+    """
+    try:
+        return connection.send(inspect_node(node)).get("restarts_containers", False)
+    except (errors.PermissionDenied, errors.NotFound):  # a deployer, or a node that was removed
+        return False
 
 
 def derive_owner(connection: Connection, project: str, node: str, directory: Path) -> str:

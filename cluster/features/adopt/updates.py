@@ -45,7 +45,7 @@ def plan_updates(
     renewal = plan_renewal(
         project, resolved, repair.adoption, repair.override, inspect_image, args.harmless
     )
-    restarting = add_restarts(args, resolved, renewal.adoption)
+    restarting = restarts.follow_flags(args, resolved.configuration, renewal.adoption)
     with_restarts = restarts.patch_restarts(renewal.override, renewal.adoption, restarting)
     connected = with_hook_network(restarting, resolved.configuration, args.hook_network)
     with_networks = patch_networks(with_restarts, restarting, connected)
@@ -61,13 +61,6 @@ def plan_updates(
         rewritten=renewal.rewritten,
         notes=[*renewal.notes, *notes],
     )
-
-
-def add_restarts(args: Namespace, resolved: Resolved, adoption: Adoption) -> Adoption:
-    """Make the moved services restart after a rotation, if this or an earlier run asked for it."""
-    if not adoption.moves or not (adoption.restarts or args.restart_on_change):
-        return adoption
-    return restarts.with_restarts(adoption, mapping(resolved.configuration, "volumes"))
 
 
 def _merge_corrections(args: Namespace, resolved: Resolved, before: Corrections) -> Corrections:

@@ -41,6 +41,8 @@ class Node(TypedDict):
     tasks: int
     created_at: str
     certificate_expires_at: str | None
+    restarts_containers: NotRequired[bool]
+    """Whether its agent can restart containers; absent unless it has reported a volume plugin."""
 
 
 class NodeDetails(Node):

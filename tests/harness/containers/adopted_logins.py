@@ -50,7 +50,7 @@ def main(image, by_hand, by_schedule):
         agent = trial.cluster.add_agent(flags=["--docker-plugin", *ENGINE_SOCKET])
         write_project(shell.home, image, accounts)
         names = [f"--secret-name={account.variable}={account.name}" for account in accounts]
-        shell.ok("compose", "adopt", "--apply", *names)
+        shell.ok("compose", "adopt", "--apply", "--no-restart-on-change", *names)
         trial.attach_hooks()
         run("docker-compose up -d")
         # The flag comes late, so that Docker already has a volume without the option.

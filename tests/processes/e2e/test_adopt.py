@@ -14,7 +14,7 @@ from strongroom.cluster.features.adopt import command, merging, project, storing
 from strongroom.cluster.features.adopt.engine import Image
 from tests.harness.clients.config_readers import build_path_with_compose
 from tests.harness.clusters.command_line import open_admin_shell
-from tests.harness.clusters.running import SCRIPTS, running_cluster
+from tests.harness.clusters.running import SCRIPTS, running_cluster, wait_until
 from tests.harness.repetition.elsewhere import run_twice
 
 PASSWORD = "c4n4ry/of:db"
@@ -362,6 +362,14 @@ def test_compose_adopt_can_connect_a_container_to_the_network_used_by_rotation_h
         assert find_networks() == expected | {"job": {"default": None}}
 
 
+def find_restarting(shop):
+    config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
+    resolved = json.loads(config)
+    mounted = (service["volumes"][0]["source"] for service in resolved["services"].values())
+    options = {name: resolved["volumes"][name]["driver_opts"] for name in mounted}
+    return {name for name in options if options[name].get("on-change-restart") == "true"}
+
+
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
 def test_compose_adopt_can_configure_containers_to_restart_when_a_secret_changes(
     run, tmp_path, monkeypatch, state
@@ -379,28 +387,66 @@ def test_compose_adopt_can_configure_containers_to_restart_when_a_secret_changes
         assert code == 0, output
         return json.loads(output)
 
-    def find_restarting():
-        config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
-        resolved = json.loads(config)
-        mounted = (service["volumes"][0]["source"] for service in resolved["services"].values())
-        options = {name: resolved["volumes"][name]["driver_opts"] for name in mounted}
-        return {name for name in options if options[name].get("on-change-restart") == "true"}
-
     add_wrapper("web")
     if state != "new":
         apply()
-        assert find_restarting() == set()
+        assert find_restarting(shop) == set()
     if state == "edited":
         override.write_text(override.read_text().replace('"web":\n', '"web":\n    hostname: my\n'))
     assert "--engine-socket" in " ".join(apply("--restart-on-change")["notes"])
-    assert find_restarting() == {"web-strongroom-restart"}
+    assert find_restarting(shop) == {"web-strongroom-restart"}
     assert apply("--restart-on-change")["result"] == apply()["result"] == "unchanged"
     if state == "edited":
         assert "hostname: my" in override.read_text()
     else:
         add_wrapper("job")
         apply()
-        assert find_restarting() == {"web-strongroom-restart", "job-strongroom-restart"}
+        assert find_restarting(shop) == {"web-strongroom-restart", "job-strongroom-restart"}
+    apply("--no-restart-on-change")
+    assert find_restarting(shop) == set()
+    assert apply()["result"] == "unchanged"
+
+
+@pytest.mark.needs_root
+def test_new_wrappers_restart_by_default_if_the_agent_can_restart_containers(
+    cluster, run, tmp_path, monkeypatch
+):
+    def add_node(name, *flags):
+        plugin = ("--docker-plugin", str(cluster.base / f"{name}.sock"))
+        cluster.add_agent(name=name, flags=(*plugin, *flags))
+        wait_until(lambda: "restarts_containers" in cluster.node(name), "its report")
+
+    def adopt_wrapper(shop, name, *flags, settings=""):
+        with (shop / "compose.yaml").open("a") as file:
+            file.write(f"  {name}: {{image: app, environment: {{TOKEN: c4n4ry-a}}, {settings}}}\n")
+        code, output = run("compose", "adopt", shop, "--apply", *flags)
+        assert code == 0, output
+        return {volume.partition("-")[0] for volume in find_restarting(shop)}
+
+    monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
+    shops = [write_project(tmp_path / name) for name in ("unable", "able", "declined", "earlier")]
+    unable, able, declined, earlier = shops
+    try:
+        add_node("plain")
+        add_node("docker", "--engine-socket", str(cluster.base / "engine.sock"))
+        assert adopt_wrapper(unable, "web", "--node=plain") == set()
+
+        with (able / "compose.yaml").open("a") as file:
+            file.write("  migrate: {image: app, environment: {TOKEN: c4n4ry-b}}\n")
+        waits = "depends_on: {migrate: {condition: service_completed_successfully}}"
+        assert adopt_wrapper(able, "web", "--node=docker", settings=waits) == {"web"}
+        assert adopt_wrapper(able, "worker") == {"web", "worker"}
+
+        assert adopt_wrapper(declined, "web", "--node=docker", "--no-restart-on-change") == set()
+        assert adopt_wrapper(declined, "worker") == set()
+
+        with monkeypatch.context() as before_the_upgrade:
+            before_the_upgrade.setattr(storing, "can_restart_containers", lambda *_: False)
+            assert adopt_wrapper(earlier, "web", "--node=docker") == set()
+        assert adopt_wrapper(earlier, "worker") == {"worker"}
+    finally:
+        for name in ("plain", "docker"):
+            run("node", "rm", name)
 
 
 def test_commands_suggested_by_adopt_work_from_another_directory(admin, agent, tmp_path, run):

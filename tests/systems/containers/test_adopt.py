@@ -161,8 +161,7 @@ def _change_the_password_as_advised(shop):
     shop.ok(
         f"docker-compose exec -T worker env PGPASSWORD={shlex.quote(PASSWORD)} "
         "psql -h db -wc \"alter user postgres password 'changed'\"\n"
-        "printf changed | strongroom secret rotate shop-postgres-password -\n"
-        "docker-compose restart"
+        "printf changed | strongroom secret rotate shop-postgres-password -"
     )
     wait_until(lambda: shop.ok("docker-compose logs web").count("logged in") == 2, "a new login")
 
@@ -273,8 +272,7 @@ def test_database_logins_keep_working_when_compose_adopt_is_rerun_with_changes(m
 
     wiki.ok(
         f"docker-compose exec -T web {QUERY} \"alter user postgres password 'changed'\"\n"
-        "printf changed | strongroom secret rotate wiki-postgres-password -\n"
-        "docker-compose restart web job"
+        "printf changed | strongroom secret rotate wiki-postgres-password -"
     )
     await_logins("web", 2)
 
