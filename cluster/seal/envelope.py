@@ -33,6 +33,8 @@ from strongroom.cluster.seal.keyring import Keyring
 
 FORMAT = 1
 MAX_GENERATION = 2**64 - 1
+AUDIT_KIND = "audit"
+"""The kind of the audit log's records."""
 
 _HEADER = struct.Struct(">BIQ")
 _FRAMED_STATE = struct.Struct(">IIIQ")
@@ -148,6 +150,8 @@ def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tupl
     """Decrypt the record `sealed`; return its authenticated header and its padded plaintext."""
     header = peek(sealed)
     epoch, generation = header.epoch, header.generation
+    if epoch < keyring.audit_only_below and kind != AUDIT_KIND:
+        raise OpenFailed
     info, framed_kind = _encode_kind(kind)
     padded = keyring.record_keys.open(
         keyring.epoch_key(epoch),

@@ -28,12 +28,13 @@ from typing import Final
 from strongroom.cluster.engine.interface import Engine, Entry, Page
 from strongroom.cluster.protocol.errors import AuditChainBroken, OpenFailed
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.seal import envelope
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.seal.keyring import PREFIX_SIZE, Keyring
 from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
-AUDIT_KIND: Final = "audit"
+AUDIT_KIND: Final = envelope.AUDIT_KIND
 """The `kind` to pass to `seal_record` and `open_record` for an audit record.
 
 As the `generation`, pass the audit record's sequence number to `seal_record`.

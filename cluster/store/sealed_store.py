@@ -196,6 +196,12 @@ class SealedStore:
         """The epochs of the old encryption keys, which are used only to decrypt older records."""
         return frozenset(self._cell.keyring.epochs) - {self.key_epoch}
 
+    @property
+    def audit_only_epochs(self) -> frozenset[int]:
+        """The epochs of the old encryption keys that stay only to decrypt the audit log."""
+        below = self._cell.keyring.audit_only_below
+        return frozenset(epoch for epoch in self._cell.keyring.epochs if epoch < below)
+
     def engine_key(self, kind: str, record_id: str) -> bytes:
         """Return the key under which the engine stores a record: a keyed hash of kind and id."""
         return self._cell.keyring.engine_key(kind, record_id)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
 from strongroom.cluster.cli.shared.bulk import for_each
+from strongroom.cluster.cli.shared.root_key import report_new_root_key
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import (
     is_for_people,
@@ -44,7 +45,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
         help="permanently remove rights that await admission",
         description="Discarding an operator also discards their memberships and signing keys. "
         "Discarded signatures are withdrawn, so containers that rely on them lose "
-        "their files.",
+        "their files. Discarding an unlock key or a recovery key replaces the root key.",
     )
     for verb in (admit, discard):
         verb.add_argument(
@@ -91,6 +92,7 @@ def _decide(args: Namespace) -> int:
     connection = connect(args)
     admits = args.rights_verb == "admit"
     operation = api.admit_right if admits else api.discard_right
+    discarded_keys: list[str] = []
 
     def decide_matching(wanted: str) -> None:
         waiting = [right["id"] for right in connection.send(api.list_waiting_rights())["rights"]]
@@ -105,5 +107,10 @@ def _decide(args: Namespace) -> int:
                 pass
             line = f"{right_id} {'admitted' if admits else 'discarded'}"
             print_result(args, response, line, name=right_id)
+            if not admits and right_id.partition("/")[0] in {"unlock-key", "recovery-key"}:
+                discarded_keys.append(right_id)
 
-    return for_each(args.ids, decide_matching)
+    exit_code = for_each(args.ids, decide_matching)
+    if discarded_keys:
+        report_new_root_key(args, connection)
+    return exit_code

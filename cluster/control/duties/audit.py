@@ -4,8 +4,8 @@ When the log has grown too large, the duty *trims* it: old entries move from the
 file (`store.audit_trim`).
 
 The duty also destroys old encryption keys once no record uses them. If only audit records still use
-such a key, the log is trimmed first. The duty runs on the same manager as the placement duty.
-Source: ADR 0011.
+such a key, the log is trimmed first, unless the key was replaced because somebody's unlock key or
+recovery key was removed. The duty runs on the same manager as the placement duty. Source: ADR 0011.
 """
 
 import asyncio
@@ -17,6 +17,7 @@ from typing import Final
 import structlog
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, authorize
+from strongroom.cluster.control.rules.identity.root_key import is_root_key_owed
 from strongroom.cluster.engine.interface import Compare
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import errors
@@ -120,8 +121,14 @@ class AuditDuty:
         return (
             growth.audit_record_count >= self._limits.records
             or growth.size_bytes >= quota_bytes * self._limits.share
-            or bool(self._find_resealed_epochs() & growth.epochs)
+            or self._delays_destruction(growth)
         )
+
+    def _delays_destruction(self, growth: Growth) -> bool:
+        """Return whether only the audit log still uses a key that an operator wants destroyed."""
+        epochs = self._find_resealed_epochs() & growth.epochs
+        epochs -= self._store.audit_only_epochs
+        return bool(epochs) and not is_root_key_owed(self._store.cluster)
 
     def _find_resealed_epochs(self) -> frozenset[int]:
         """Return the epochs (numbers) of old encryption keys that only the audit log may still use.

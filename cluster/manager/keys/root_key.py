@@ -6,7 +6,11 @@ A rotation replaces both layers. The manager that runs the duties leads it throu
 - share: A new root key is generated, and every manager saves a copy. Then a new record key (a *key
   epoch*) is added to the keyring, and the keyring is encrypted with the new root key.
 - reseal: All records are re-encrypted. Every manager deletes the old root key from its seal file.
-- drop: The old record keys are destroyed.
+- drop: The audit log is exported, and the old record keys are destroyed.
+
+Removing an unlock key or a recovery key starts a rotation too, or starts a running one afresh. Such
+a rotation leaves the audit log in place. Instead of the last step, it restricts the old record keys
+to audit records.
 
 All progress is saved in the store and the seal files, so a step can be repeated after a crash.
 
@@ -26,6 +30,7 @@ import structlog
 from strongroom.cluster.control.duties import reconcile_loop
 from strongroom.cluster.control.operations import keys
 from strongroom.cluster.control.policy import Action
+from strongroom.cluster.control.rules.identity.root_key import is_root_key_owed
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.keys.unlocking import SealFile
 from strongroom.cluster.protocol import errors
@@ -112,8 +117,11 @@ class RootKeyShares:
             if rotation is None or self.new_root_key(rotation) is not None:
                 return
             root_key = SecretBytes(self.entropy.token(KEY_SIZE))
+            unlock_keys = self.store.cluster.unlock_keys
             await self._save(root_key)
-            await self.store.commit(commit(root_key_id(root_key)))
+            # A key that was removed meanwhile opens the file that was just written.
+            if self.store.cluster.unlock_keys == unlock_keys:
+                await self.store.commit(commit(root_key_id(root_key)))
 
     def new_root_key(self, rotation: cluster.RootKeyRotation) -> SecretBytes | None:
         """Return the new root key of `rotation`, or None if this manager's seal file lacks it."""
@@ -123,8 +131,11 @@ class RootKeyShares:
     async def _save(self, root_key: SecretBytes) -> None:
         # After a rotation that just ended, the key that opens the store may still be the next one.
         present = self.store.root_key
+        # The file may not have followed a removal yet, and the removed key must never open this.
+        halves = [keys.get_public_part(key) for key in self.store.cluster.unlock_keys]
         await self.file.change(
-            lambda contents: replace(contents.with_root_key(present), next_root_key=root_key)
+            lambda contents: replace(contents.with_root_key(present), next_root_key=root_key),
+            halves,
         )
         self.store.expect_root_key(root_key)
 
@@ -258,11 +269,7 @@ class RootKeyDuty:
                     return POLL_S
                 await self._replace(rotation, root_key)
             case cluster.RootKeyStep.RESEAL:
-                async for _ in reseal(self._store):
-                    pass
-                dropping = msgspec.structs.replace(rotation, step=cluster.RootKeyStep.DROP)
-                step = self._cluster_with(dropping, root_key_since=view.revision)
-                await self._commit(rotation, step)
+                await self._reseal(rotation)
             case cluster.RootKeyStep.DROP if min(self._store.keyring.epochs) < rotation.epoch:
                 self._ask_to_drop(rotation)
                 return POLL_S
@@ -271,6 +278,25 @@ class RootKeyDuty:
                     rotation, self._cluster_with(None, root_key_at=self._clock.now_s())
                 )
         return 0.0
+
+    async def _reseal(self, rotation: cluster.RootKeyRotation) -> None:
+        """Re-encrypt all records. Then begin the last step, or end a rotation that has none."""
+        async for _ in reseal(self._store):
+            pass
+        view = self._store.view
+        if keys.rotation_of(view) != rotation:  # a removal has started it afresh
+            return
+        if rotation.after_removal:
+            now_s = self._clock.now_s()
+            step = self._cluster_with(None, root_key_since=view.revision, root_key_at=now_s)
+            keyring = replace(self._store.keyring, audit_only_below=rotation.epoch)
+            await self._store.replace_keyring(
+                keyring, write=self._write((step,), _describe_step(rotation))
+            )
+            log.info("root_key.step_done", step=rotation.step.value)
+        else:
+            dropping = msgspec.structs.replace(rotation, step=cluster.RootKeyStep.DROP)
+            await self._commit(rotation, self._cluster_with(dropping, root_key_since=view.revision))
 
     def _has_new_key(self, rotation: cluster.RootKeyRotation) -> bool:
         """Return whether any running manager has the new root key of `rotation`."""
@@ -298,8 +324,9 @@ class RootKeyDuty:
         included.
         """
         own = self._store.view.managers[self._shares.manager_id]
+        is_owed = is_root_key_owed(self._store.cluster)
         steps = (
-            self._cluster_with(cluster.RootKeyRotation(key_id=key_id)),
+            self._cluster_with(cluster.RootKeyRotation(key_id=key_id, after_removal=is_owed)),
             _with_share(own, cluster.RootKeyShare(key_id=key_id)),
         )
         return self._write(steps, f"new root key {key_id}")

@@ -127,7 +127,7 @@ class ManagerAdmission:
             if rotation is not None and rotation.step is RootKeyStep.SHARE:
                 raise errors.Conflict(
                     "the root key is being replaced, and managers join before or after that; join "
-                    "again when `strongroom key rotate --root` says that the new key is in use"
+                    "again when `strongroom status` no longer reports it"
                 )
             secrets = JoinSecrets(
                 self.store.root_key.reveal(),

@@ -52,7 +52,8 @@ def create_backup(
     """Download an encrypted backup of the store at one revision.
 
     For an incremental backup, identify the previous backup file. Set `since` to that file's
-    revision, and `base` to its last 32 bytes in hex. Copy `exported` from its header.
+    revision, and `base` to its last 32 bytes in hex. Copy `exported` from its header. If the root
+    key was replaced after that backup, the response is a full backup, whose header has no `base`.
 
     The request is audited, and is refused if the audit log cannot be written. Root on the admin
     socket is exempt from that refusal. The file ends with a digest, so a truncated download can be

@@ -99,8 +99,8 @@ def rotate_root_key(*, again: bool = False) -> RootKeyRotation:
     """Start a rotation of the root key.
 
     Within an hour of the previous rotation, the request counts as a duplicate and does nothing. Set
-    `again` to rotate anyway. Removing a key, operator or manager is a new reason to rotate, so the
-    next request needs no `again`.
+    `again` to rotate anyway. Removing an operator or a manager is a new reason to rotate, so the
+    next request needs no `again`, and starts a running rotation afresh.
     """
 
 
@@ -190,13 +190,16 @@ def add_unlock_key(name: str, *, body: UnlockKeyDraft) -> ChangedUnlockKey:
 
 @operation("POST", "/v1/unlock-keys/{name}/rotate")
 def rotate_unlock_key(name: str, *, body: UnlockKeyDraft) -> ChangedUnlockKey:
-    """Replace the named unlock key with a new key."""
+    """Replace the named unlock key with a new key.
+
+    This starts a rotation of the root key, which `GET /v1/keys/root` shows.
+    """
 
 
 @operation("DELETE", "/v1/unlock-keys/{name}")
 def remove_unlock_key(name: str) -> ChangedUnlockKey:
     """Remove an unlock key.
 
-    A manager that is down does not learn of the removal. It accepts the key until it has
-    reconnected to the cluster.
+    This starts a rotation of the root key, which `GET /v1/keys/root` shows. A manager that is down
+    holds up that rotation, and accepts the key until it has reconnected to the cluster.
     """

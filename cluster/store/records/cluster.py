@@ -67,6 +67,12 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
 
     The rotation adds this key, and re-encrypts all records with it. Until then, the field is 0.
     """
+    after_removal: bool = False
+    """Whether an unlock key or a recovery key that opens the old root key was removed.
+
+    That is when people need the audit log most. So such a rotation has no step `DROP`, which would
+    move the log to an export file. The old record keys remain, for audit records only.
+    """
 
 
 class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,8 +165,8 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     root_key_fresh: bool = False
     """Whether nobody has lost access since the last root key rotation began.
 
-    Starting a rotation sets the field. Removing a key, an operator or a manager clears it, because
-    whoever lost access might know the root key.
+    Starting a rotation sets the field. Removing an operator or a manager clears it, because whoever
+    lost access might know the root key. Up to store format 8, removing a key cleared it too.
     """
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The unlock keys that are disabled after a restore, until an operator admits them."""

@@ -4,6 +4,7 @@ Most old data need none, because a new field has a default. Where the default wo
 conversion rewrites the records before a manager serves from them (`manager.storage.upgrading`).
 
     every_conversion      the list, and what a conversion must guarantee; begin here
+    earlier_key_removals  removed keys that still open the root key; needs the audit log
     old_retention         secrets that kept only one earlier value
     parked_rights         rights that a restore suspended in store format 2
     rollout_targets       the tasks of rollouts, in which one field had four meanings

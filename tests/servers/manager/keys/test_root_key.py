@@ -13,9 +13,7 @@ from typing import Any
 
 import pytest
 
-from strongroom.cluster.backup.creating import Base
-from strongroom.cluster.backup.reading import OpenBackup, digest_of, read_cover
-from strongroom.cluster.control.operations.keys import UnlockKeys
+from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.engine.sqlite import SqliteEngine
@@ -24,7 +22,7 @@ from strongroom.cluster.manager.storage.engine_start import open_keyring
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
-from strongroom.cluster.protocol.ids import ManagerId, Revision
+from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, create_seal_file, open_seal_file
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
@@ -52,7 +50,7 @@ from tests.servers.manager.restoring import (
     upload_backup,
 )
 from tests.servers.manager.root_keys import Manager, advance_rotation
-from tests.unit.backup.lab import ADA, BackupLab, build_operator, verify_backup
+from tests.unit.backup.lab import BackupLab, build_operator, verify_backup
 
 DROPPING = 3
 """The last step of a rotation."""
@@ -109,6 +107,15 @@ async def add_manager(
     seal = directory / name / "seal"
     create_seal_file(seal, cluster.unlock_key, contents, cluster.entropy)
     return seal
+
+
+async def request_rotation(lab: BackupLab) -> None:
+    await lab.founded.cases.root_key.rotate(lab.context(), again=False)
+
+
+async def remove_a_key(lab: BackupLab) -> None:
+    await lab.add_recovery_key()
+    await lab.recovery_keys.remove(lab.context(), *lab.founded.store.view.recovery_keys)
 
 
 def assert_replaced(manager: Manager, key: UnlockKey) -> None:
@@ -189,9 +196,9 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(  # noqa: PLR09
 
     for backup in (old_backup, meanwhile, await lab.create("new.backup")):
         assert verify_backup(backup, key).records["secret"] == 1
-    base = Base(Revision.parse(read_cover(meanwhile).head.revision), digest_of(meanwhile))
-    with pytest.raises(Conflict, match="create a full backup"):
-        await lab.backups.create(ADA, base=base)
+    assert verify_backup(await lab.create_increment(meanwhile, "next.backup"), key).records[
+        "secret"
+    ]
 
     admitted: Any = await build_admission(cluster).admit(request, "127.0.0.2")
     sealed = b64decode(admitted["sealed"])
@@ -200,7 +207,7 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(  # noqa: PLR09
     assert old.reveal() not in secrets
 
 
-async def test_incremental_backup_is_refused_if_the_root_key_changes_while_it_is_created(
+async def test_increment_becomes_a_full_backup_if_the_root_key_changes_while_it_is_created(
     cluster, tmp_path, monkeypatch
 ):
     """Otherwise the incremental backup could not be restored: it would hold the new root key, which
@@ -218,13 +225,10 @@ async def test_incremental_backup_is_refused_if_the_root_key_changes_while_it_is
         await advance_rotation(manager)
         await catch_up(exports)
 
-    async def create_and_open():
-        increment = await lab.create_increment(whole, "increment.backup")
-        OpenBackup.open(whole, cluster.unlock_key, increment)
-
     monkeypatch.setattr(type(lab.exports), "catch_up", catch_up_slowly)
-    with pytest.raises(Conflict, match="create a full backup"):
-        await create_and_open()
+    written = await lab.create_increment(whole, "increment.backup")
+    assert read_cover(written).head.base == ""
+    verify_backup(written, cluster.unlock_key)
 
 
 async def test_root_key_rotation_generates_another_key_if_the_only_copy_of_the_new_key_is_lost(
@@ -274,29 +278,26 @@ async def test_store_stays_decryptable_throughout_two_consecutive_root_key_rotat
     assert len(cluster.store.view.root_keys) == 2
 
 
-async def test_removing_an_unlock_or_recovery_key_lifts_the_rate_limit_on_root_key_rotation(
+async def test_request_to_rotate_the_root_key_is_repeated_only_until_a_manager_is_removed(
     cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
-    """A second request to rotate the root key within an hour is normally ignored as a mistake. But
-    the holder of a removed unlock or recovery key may know the current root key, so a request after
-    such a removal must be carried out.
-    """
-    lab, unlock_keys = BackupLab(cluster, tmp_path), UnlockKeys(cluster.cases.requests)
-    only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    """The removed manager may have saved the new key of the rotation that is running."""
+    lab = BackupLab(cluster, tmp_path)
+    await add_manager(cluster, tmp_path, "m2")
+    first = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
 
     async def starts() -> object:
         return (await cluster.cases.root_key.rotate(lab.context(), again=False)).body["started"]
 
-    await lab.add_recovery_key()
     assert await starts()
-    await lab.recovery_keys.remove(lab.context(), *cluster.store.view.recovery_keys)
-    await advance_rotation(only)
-    assert await starts()
-    await advance_rotation(only)
-    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(cluster.entropy).for_cluster())
+    await advance_rotation(first)
+    shared = first.shares.file.contents.next_root_key
     assert not await starts()
-    await unlock_keys.remove(lab.context(), "bob")
+    await cluster.cases.manager_removal.begin(lab.context(), "m2", {cluster.cases.manager_id})
     assert await starts()
+    await advance_rotation(first)
+    assert cluster.store.root_key not in (shared, cluster.founding.contents.root_key)
+    assert not await starts()
 
 
 async def test_only_admins_and_the_local_root_user_may_rotate_the_root_key(
@@ -312,8 +313,9 @@ async def test_only_admins_and_the_local_root_user_may_rotate_the_root_key(
     assert {(entry.action, entry.allowed) for entry in refused} == {("root-key.rotate", False)}
 
 
+@pytest.mark.parametrize("start", [request_rotation, remove_a_key])
 async def test_restored_manager_finishes_a_root_key_rotation_that_began_before_the_backup(
-    cluster: InitialisedCluster, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path, start
 ) -> None:
     """A backup made during a root key rotation lacks the new key, so the restored manager must
     finish the rotation without that key.
@@ -322,7 +324,7 @@ async def test_restored_manager_finishes_a_root_key_rotation_that_began_before_t
     await lab.add_secret("db")
     await add_manager(cluster, tmp_path, "m2")
     first = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
-    await cluster.cases.root_key.rotate(lab.context(), again=False)
+    await start(lab)
     await advance_rotation(first)
     assert (await first.fetch_rotation())["waiting"] == ["m2"]
     backup = await lab.create()
@@ -362,7 +364,7 @@ async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
     (directory / f"boot-{boot}").touch()
     try:
         async with start_manager(engine, directory / "data" / "seal", key, boot) as manager:
-            while (await manager.fetch_rotation())["step"] != DROPPING:
+            while (await manager.fetch_rotation())["step"] not in {DROPPING, None}:
                 await manager.duty.round()
                 await manager.shares.exchange_keys()
             return manager.store.root_key.reveal()
@@ -370,8 +372,9 @@ async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
         await engine.close()
 
 
+@pytest.mark.parametrize("start", [request_rotation, remove_a_key])
 def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
-    tmp_path: Path, seed: int
+    tmp_path: Path, seed: int, start
 ) -> None:
     """A rotation writes both to the manager's key file and to the store. If a crash left the file
     without the root key that decrypts the store, the manager could never start again.
@@ -383,7 +386,7 @@ def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
         async with initialise_cluster(origin, ManualClock(), seed) as cluster:
             lab = BackupLab(cluster, tmp_path)
             await lab.add_secret("db")
-            await cluster.cases.root_key.rotate(lab.context(), again=False)
+            await start(lab)
             return cluster.unlock_key
 
     key = asyncio.run(prepare())
