@@ -27,7 +27,6 @@ from strongroom.cluster.control.rules.secrets.versions import (
     retire_due,
 )
 from strongroom.cluster.host.system import iso_time
-from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api.status import ExpiringVersion, Finding
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
@@ -85,10 +84,10 @@ def retire_unneeded(
     # A record that was damaged when the manager started has missed its conversion.
     keep = DEFAULT_KEEP if has_former_default(secret) else secret.keep
     after = retire_due(secret, now_s, needed, keep, retained)
-    if after.retired and secret.keep_is_default and not read_once.is_key(secret.labels):
-        while keep > 1 and spare_values.exceeds_allowance(view, after.record):
-            keep -= 1
-            after = retire_due(secret, now_s, needed, keep, retained)
+    is_retiring = bool(after.retired)
+    while keep > 1 and spare_values.must_keep_fewer(view, after.record, is_retiring=is_retiring):
+        keep -= 1
+        after = retire_due(secret, now_s, needed, keep, retained)
     if after.destroyed and (good := last_good.find_protected(view, secret)):
         return retire_due(secret, now_s, needed, keep, {*retained, good})
     return after
@@ -231,5 +230,4 @@ def _advise_on_expiry(view: View, version: ExpiringVersion) -> str:
         return ""  # the damage has its own finding
     if stored is None or stored.record.primary.number != version["version"]:
         return f"it is replaced; see what still uses it: `strongroom secret versions {name}`"
-    # A value that is typed bypasses the hook, so the third party would refuse it.
     return f"run `strongroom secret rotate {name}{' --generate' if hook_of(stored.record) else ''}`"

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.control.operations.projects import Projects
 from strongroom.cluster.control.rules.secrets import spare_values
 from strongroom.cluster.protocol.api.labels import LabelChange
-from strongroom.cluster.protocol.api.projects import ProjectDraft
+from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -83,6 +83,37 @@ async def test_full_allowance_destroys_no_value_of_an_encryption_key(lab):
     await lab.create_secret("db", b"x" * 15, **RED, **{"read-once": "key"})
     await rotate(lab, "db", [15] * 4)
     assert read_value(lab, 1) == b"x" * 15
+
+
+async def set_quota(lab, max_bytes):
+    await Projects(lab.requests).update(lab.context(), "reds", ProjectLimits(max_bytes=max_bytes))
+
+
+async def test_values_that_other_secrets_have_hoarded_block_no_rotation_of_a_key(lab):
+    await hoard(lab)
+    await lab.create_secret("db", b"x" * 30, **RED, **{"read-once": "key"})
+    await rotate(lab, "db", [30] * 10)
+    assert read_value(lab, 1) == b"x" * 30
+
+
+async def test_lowered_quota_blocks_no_rotation_and_costs_only_oversized_secrets_a_value(lab):
+    await lab.create_secret("large", b"x" * 40, **RED)
+    await rotate(lab, "large", [40] * 9 + [1, 1])
+    await lab.create_secret("db", b"x" * 2, **RED)
+    await rotate(lab, "db", [2] * 5)
+    await set_quota(lab, 10)
+    await run_placement(lab)
+    await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(b"zz"))
+    assert read_value(lab, 1) == b"xx"
+    assert sum(list_stored_sizes(lab)) <= 11 * 10
+
+
+async def test_quota_that_leaves_no_room_for_any_rotation_destroys_nothing(lab):
+    await lab.create_secret("db", b"x" * 80, **RED)
+    await rotate(lab, "db", [2] * 3)
+    await set_quota(lab, 1)
+    await run_placement(lab)
+    assert read_value(lab, 1) == b"x" * 80
 
 
 async def test_label_brings_no_retired_values_into_a_project_beyond_its_allowance(lab):
