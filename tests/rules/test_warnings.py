@@ -41,7 +41,7 @@ REASONS = {
     "an application can be locked out by what the command has done": (
         "stored data may depend",
         "was revoked, so logins with it fail",
-        "hook party was not called|rotations no longer call hook",
+        "rotations no longer call hook",
         "certificates that last less than ten minutes",
         "replace its copies and exported bundles|until you too have renewed",
         "values that you imported are no longer recognised",

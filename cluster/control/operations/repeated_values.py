@@ -65,7 +65,7 @@ def decide(
     # A mark is of use only to the version's creator, so nobody else replaces it.
     if mark is not None and value_marks.may_compare(principal, secret):
         secret = value_marks.with_mark(secret, mark)
-    rollout = last_good._find_rollout_of_primary(view, secret)
+    rollout = last_good.find_rollout_of_primary(view, secret)
     response: SecretRotated = {
         "name": secret.name,
         "version": secret.primary.number,

@@ -40,7 +40,7 @@ UNDELIVERED = ("node-down", "no-node")
 TROUBLES = ("none", *CRASH_AFTER_S, "check-fails", *UNDELIVERED, "certificate")
 CHECKS = ("unchecked", "process", "command")
 _OF_SERVICE = ("config", "update", "service-rollback")
-_REPEATABLE = ("config", "update", "import")
+_REPEATABLE = ("rotate", "urgent", "config", "update", "import")
 _ENVIRONMENT = threading.Lock()
 
 

@@ -165,7 +165,7 @@ def stopped_program_is_repaired_by_a_plain_exec_and_not_by_another_secret(site):
     site.deploy()
     site.fail_rotation()
     site.program.stop()
-    site.run("secret rotate {0}-other - --detach")
+    site.run("secret rotate {0}-other --generate password --detach")
     time.sleep(PROBATION_S + 10)
     assert site.admits(FIRST)
     assert "rollout_paused" in site.list_alarms()

@@ -36,8 +36,8 @@ def cluster() -> Iterator[RunningCluster]:
         labels = [f"{number:064}={number:0128}" for number in range(32)]
         for first in range(0, 32, 4):  # the audit entry of a single change would be larger
             shell.ok("secret", "label", "map", *labels[first : first + 4])
-        for _ in range(10):  # the stored response of the last change has all labels too
-            running.ok("POST", "/v1/secrets/map/versions", b"map")
+        for value in (b"plan", b"map") * 5:  # the last change's stored response has all labels too
+            running.ok("POST", "/v1/secrets/map/versions", value)
         running.create_secret("key", b"first")
         running.create_service("web", 23_001, "map")
         running.create_service("api", 23_002, "key")

@@ -82,7 +82,7 @@ def test_web_form_does_not_overwrite_changes_made_after_the_form_was_opened(
         "/edit/rotate?secret=a": {"value": "stale"},
         "/edit/detach?service=web": {"target": "a"},
         "/edit/roll-back-service?service=web": {},
-        "/edit/evict?node=n1": {"confirm": "n1", "rotate": "yes"},
+        "/edit/evict?node=n1": {"confirm": "n1"},
         "/edit/attach?service=web&secret=a": {
             "service": "web", "secret": "c", "target": "a", "replace": "web/a"
         },
@@ -106,7 +106,7 @@ def test_manager_errors_are_shown_beside_their_form_fields(admin: FormClient) ->
     assert "no service" in find_field_error(admin.submit("/edit/attach", fields), "service")
 
 
-def test_rotate_form_calls_the_rotation_hook_for_generated_but_not_user_entered_values(
+def test_rotate_form_calls_the_hook_for_a_generated_value_and_takes_only_one_that_is_already_set(
     cluster: RunningCluster, admin: FormClient
 ) -> None:
     party = CredentialIssuer(cluster.base)
@@ -118,7 +118,11 @@ def test_rotate_form_calls_the_rotation_hook_for_generated_but_not_user_entered_
     generated = {"source": "generated", "kind": "schedule", "urgent": "yes"}
     outcome = admin.post(path, admin.form(path) | generated).location
     wait_until(lambda: "version 1 is revoked" in admin.get(outcome).text, "the hook has revoked")
-    assert "hook party was not called" in admin.submit(path, admin.form(path) | {"value": "mine"})
+    typed = {"source": "typed", "value": "mine"}
+    assert "sets only generated values" in admin.submit(path, admin.form(path) | typed)
+    already_set = typed | {"already_set": "yes"}
+    assert "rotated to version 3" in admin.submit(path, admin.form(path) | already_set)
+    assert "has this value already" in admin.submit(path, admin.form(path) | already_set)
 
 
 def test_forms_allow_only_the_changes_that_a_team_member_may_make(

@@ -26,9 +26,9 @@ async def test_deployer_cannot_choose_the_value_of_a_secret_that_has_a_rotation_
     await rotating.initialise()
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
     with pytest.raises(PermissionDenied):
-        await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(TYPED))
+        await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(TYPED), already_set=True)
     monkeypatch.setattr(secrets, "check_hook_right", lambda *_: None)
-    await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(TYPED))
+    await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(TYPED), already_set=True)
     await rotating.scheduled.start(lab.context(DEPLOYER), "db")
     await rotating.carry_out()
     assert TYPED in rotating.party.seen

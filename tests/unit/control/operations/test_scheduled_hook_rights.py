@@ -8,7 +8,7 @@ from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.rotations import RotationDraft, ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
-from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.secrets import RotationSchedule, RotationStep
 from tests.unit.control.lab import DEPLOYER, ControlLab
@@ -29,7 +29,8 @@ async def reds(rotating: RotationLab) -> RotationLab:
 
 
 async def rotate_by_hand(lab: RotationLab, value: bytes = TYPED) -> None:
-    await lab.control.secrets.rotate(lab.control.context(DEPLOYER), "db", SecretBytes(value))
+    context = lab.control.context(DEPLOYER)
+    await lab.control.secrets.rotate(context, "db", SecretBytes(value), already_set=True)
 
 
 @pytest.mark.threat("T-68")
@@ -69,12 +70,25 @@ async def test_deployer_may_start_a_rotation_that_calls_the_secrets_hook(reds: R
     assert reds.secret.primary.number == 2
 
 
-async def test_setting_a_value_manually_warns_that_the_rotation_hook_was_not_called(
-    reds: RotationLab,
-):
+@pytest.mark.parametrize("value", [b"unknown to the party", b"first"], ids=["new", "current"])
+async def test_value_for_a_secret_with_a_hook_is_refused_even_from_an_admin(reds, value):
+    before = reds.secret
+    with pytest.raises(Conflict):
+        await reds.control.secrets.rotate(reds.control.context(), "db", SecretBytes(value))
+    assert reds.secret == before
+
+
+async def test_value_that_is_already_set_revokes_nothing_until_the_hook_has_tested_another(reds):
+    """The operator may be wrong, and the old password is then the only one that works."""
     context = reds.control.context()
-    response = await reds.control.secrets.rotate(context, "db", SecretBytes(b"known to the party"))
-    assert response.body["hook_not_called"] == "party"
+    await reds.control.secrets.rotate(context, "db", SecretBytes(b"typed"), already_set=True)
+    await reds.carry_out()
+    assert reds.value() == b"typed"
+    assert b"first" in reds.party.accepted
+    assert any("must still be revoked" in finding for finding in reds.findings())
+    await reds.start()
+    await reds.carry_out()
+    assert reds.party.accepted == {reds.value()}
 
 
 async def test_deployer_can_roll_back_only_one_version_if_the_secret_has_a_rotation_hook(
@@ -86,14 +100,13 @@ async def test_deployer_can_roll_back_only_one_version_if_the_secret_has_a_rotat
     """
     context = reds.control.context
     await reds.control.versions.update(context(), "db", VersionTerms(keep=9))
-    for _ in range(2):
-        await reds.scheduled.start(context(DEPLOYER), "db")
+    for overlap_s in (None, 600.0):  # the overlap keeps version 2 from being revoked
+        await reds.scheduled.start(context(DEPLOYER), "db", RotationDraft(overlap_s=overlap_s))
         await reds.carry_out()
     with pytest.raises(PermissionDenied, match="hook 'party'"):
         await reds.control.versions.rollback(context(DEPLOYER), "db", Rollback(version=1))
     await reds.control.versions.rollback(context(DEPLOYER), "db", Rollback())
     assert reds.secret.primary.number == 2
-    await reds.control.versions.rollback(context(), "db", Rollback(version=1))
 
 
 async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook(reds: RotationLab):
@@ -104,7 +117,7 @@ async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook
     context = reds.control.context
     slowly = PolicyChange(parallelism=1, monitor_s=60.0)
     response = await reds.control.secrets.rotate(
-        context(), "db", SecretBytes(b"an admin's"), policy=slowly
+        context(), "db", SecretBytes(b"an admin's"), policy=slowly, already_set=True
     )
     actions = RolloutActions(reds.control.requests)
     with pytest.raises(PermissionDenied, match="hook 'party'"):

@@ -29,6 +29,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import ProjectRecord
+from strongroom.cluster.store.records.secrets import RotationSchedule
 from strongroom.cluster.store.steps import Remove
 from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
@@ -127,7 +128,7 @@ async def test_batch_of_secrets_is_rotated_in_a_single_transaction(lab, monkeypa
     monkeypatch.setattr(imports, "MAX_TARGETS", 0)
     with pytest.raises(Conflict, match="each by itself"):
         await rotate_secrets(lab, "db", "web")
-    assert (await rotate_secrets(lab, "db")).body["secrets"][0]["version"] == 3
+    assert (await rotate_secrets(lab, "db")).body["secrets"][0]["unchanged"]
 
 
 async def test_batch_rotate_changes_nothing_if_one_secret_is_another_teams(lab):
@@ -277,3 +278,35 @@ async def test_each_correct_guess_of_a_secret_value_is_committed_in_its_own_tran
     )
     assert all(result.body["same"] == ["db"] for result in results)
     assert len({result.body["revision"] for result in results}) == len(results)
+
+
+async def test_import_of_the_current_value_adds_no_version_and_renews_the_mark(lab):
+    await lab.secrets.create(lab.context(DEPLOYER), "db", RED, SecretBytes(b"new"))
+    (row,) = (await rotate_secrets(lab, "db")).body["secrets"]
+    assert (row["version"], row["unchanged"]) == (1, True)
+    assert await is_same(lab, b"new")
+
+
+async def test_import_of_the_current_value_leaves_the_mark_of_another_operator(lab):
+    await create_secrets(lab, build_secret("db", b"new"))
+    version = NewVersion("db", SecretBytes(b"new"), checked_mark(bytes(32)))
+    await build_imports(lab).rotate(lab.context(ADMIN), [version])
+    assert await is_same(lab, b"new")
+
+
+@pytest.mark.threat("T-176")
+@pytest.mark.parametrize("value", [b"new", b"old"], ids=["right", "wrong"])
+async def test_batch_that_fits_the_quota_only_with_a_right_guess_is_refused(lab, value):
+    await create_secrets(lab, build_secret("db", value), build_secret("own", b"old"))
+    await lab.write(ProjectRecord(id="reds", label="team=red", max_bytes=9, created_at=0.0))
+    with pytest.raises(QuotaReached):
+        await rotate_secrets(lab, "db", "own")
+
+
+async def test_import_gives_no_value_to_a_secret_with_a_hook(lab):
+    await create_secrets(lab, build_secret("db"))
+    schedule = RotationSchedule(0.0, "hex", hook="party")
+    secret = lab.view.secret_by_name("db").record
+    await lab.write(msgspec.structs.replace(secret, schedule=schedule))
+    with pytest.raises(Conflict):
+        await rotate_secrets(lab, "db", by=ADMIN)
