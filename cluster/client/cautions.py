@@ -10,10 +10,9 @@ from strongroom.cluster.client.rollout_report import describe_revoked
 from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import secrets
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
-from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
+from strongroom.cluster.protocol.api.hooks import LoginGap
 from strongroom.cluster.protocol.api.rotations import RotationStarted, ScheduleChanged
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
-from strongroom.cluster.protocol.lockouts import describe_lockout
 from strongroom.cluster.protocol.plurals import counted
 
 
@@ -26,15 +25,6 @@ def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
         yield (
             f"secret {response.get('name')} must still be rotated: this is the same value that "
             f"{known}; give it a new one"
-        )
-
-
-def of_skipped_hook(response: secrets.SecretRotated) -> Iterator[str]:
-    """Warn if a version was set by hand, which does not call the secret's hook."""
-    if hook := response.get("hook_not_called"):
-        yield (
-            f"hook {hook} was not called: check that the third party accepts this version; the "
-            "one that it replaced is not revoked"
         )
 
 
@@ -90,14 +80,8 @@ def of_scheduled_password(response: ScheduleChanged) -> Iterator[str]:
         )
 
 
-def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
-    """Yield a warning for each service that a rotation may lock out of a third party.
-
-    Such a service would still log in with the old password after the hook has changed it.
-    """
-    yield from map(describe_lockout, response.get("lockouts") or ())
-    if more := response.get("more_lockouts"):
-        yield f"other services that a rotation may lock out: {more}; an admin sees which"
+def of_login_gap(response: LoginGap) -> Iterator[str]:
+    """Yield a warning if a hook replaces an account's only password."""
     if response.get("login_gap"):
         yield (
             "this hook replaces the role's only password, so in each rotation a client's logins "
@@ -111,8 +95,6 @@ def of_rollback(response: secrets.SecretRolledBack) -> Iterator[str]:
     if response.get("was_revoked"):
         by_hook = f"strongroom secret rotate {response.get('name')} --generate"
         yield describe_revoked(response.get("version"), response.get("repair", by_hook))
-    else:
-        yield from of_skipped_hook(response)
     yield from of_exposed_value(response)
 
 
@@ -153,8 +135,8 @@ def of_stranded_services(node: NodeExposure | EvictionReport) -> Iterator[str]:
     """Warn of the services that an eviction leaves without a node for one of their tasks."""
     if names := node.get("stranded"):
         yield (
-            f"no other node can take the tasks of these services: {', '.join(map(cell, names))}; "
-            "they wait until a node that fits is ready"
+            f"no other node can take over these services: {', '.join(map(cell, names))}; "
+            "each lacks a task until a node that fits is ready"
         )
 
 

@@ -71,7 +71,7 @@ def _evict(lab: Lab) -> None:
         return
     mount = lab.mount_of(TWITTER) / TWITTER.target
     before = lab.digest_of(lab.value_file(TWITTER.secret))
-    lab.shell.run("strongroom", "node", "evict", _NODE, "--rotate")
+    lab.shell.run("strongroom", "node", "evict", _NODE)
     lab.narrator.look_at(
         "OUTCOME: secrets with a schedule are being rotated. You must rotate the others."
     )

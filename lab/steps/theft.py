@@ -72,7 +72,7 @@ def _evict(lab: Lab) -> None:
     view = lab.mount_of(TWITTER) / TWITTER.target
     if not view.exists():
         raise LabError(f"{_NODE} should hold {view} until it is removed")
-    lab.shell.run("strongroom", "node", "rm", _NODE)
+    lab.shell.run("strongroom", "node", "evict", _NODE)
     lab.wait_until("the node wiped what it held", lambda: not view.exists())
     lab.narrator.observe("the real node wiped twitter's file", seen=not view.exists())
     done = lab.shell.attempt(

@@ -142,7 +142,7 @@ def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
         comment = f"then, as root on node {name}: {on_node} --manager {address}"
         commands.show(["node", "trust", name, f"--output={file}"], comment)
     comment = "no old unlock key or recovery key opens new backups"
-    commands.show(["backup", "key", "create", "--output", "recovery.key"], comment)
+    commands.show(["backup", "key", "create"], comment)
     warn(
         "the root CA and all keys are new, but the old keys still decrypt the old values: change "
         "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "

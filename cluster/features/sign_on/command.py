@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, duration, set_api_handler
+from strongroom.cluster.cli.shared.closed_ports import warn_if_closed
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import credential_text, read_value
 from strongroom.cluster.client.layouts import print_object
@@ -150,6 +151,7 @@ def _set(parser: Parser, args: Namespace) -> None:
     if args.dry_run:
         print_result(args, response, "dry run: nothing was changed", name=response.get("issuer"))
         return
+    warn_if_closed(connect(args))
     print_result(args, response, "people sign on with:", name=response.get("issuer"))
     if args.format == "table" and not args.quiet:
         say(_command(response))

@@ -1,7 +1,7 @@
 # Evict the node first, or the thief would receive the new values too.
-# `--rotate` flags every secret that the node had. Here that is one; if you
+# That flags every secret that the node had. Here that is one; if you
 # gave node2 others, rotate those too.
-strongroom node evict node2 --rotate
+strongroom node evict node2
 #> node node2 is evicted: it gets no more secrets and cannot reconnect
 #> twitter-credential ... must be rotated ...
 

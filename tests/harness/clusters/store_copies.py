@@ -69,6 +69,8 @@ class PreparedCopy:
         home = self.cluster.base / "admin"
         shutil.rmtree(home, ignore_errors=True)
         shell = CommandLine(home)
+        if "recover-quorum" in self.words and shell.json("backup", "rights", "ls", *self.here):
+            shell.ok("backup", "rights", "admit", "operator/admin", *self.here)
         shell.ok("operator", "renew", "admin", *self.here)
         return shell
 

@@ -167,9 +167,6 @@ _DISCARD = {
     )
 }
 EXEMPTIONS = {
-    ("operator", LosingShell): {
-        "`strongroom operator rm admin` exits with 3": "a removed operator cannot ask again"
-    },
     ("backup_lost", LosingShell): _DISCARD,
     ("backup_restore", LosingShell): _DISCARD,
     ("hook", LosingShell): {

@@ -235,22 +235,28 @@ def test_team_update_prints_its_changes_and_a_working_undo_command(shell):
     ]
 
 
-def test_removing_the_last_admin_prints_working_recovery_commands():
-    """This uses etcd, with which a manager usually sees the removal before it has responded."""
-    with running_cluster(agents=0, engine="etcd") as cluster:
+def test_last_admin_is_removed_only_by_root_and_is_then_told_how_to_return():
+    with running_cluster(agents=0) as cluster:
         shell, root = open_admin_shell(cluster), CommandLine(cluster.base / "root")
         socket = str(cluster.managers[0].admin_socket)
         shell.ok("operator", "add", "ada", "--role", "admin")  # she has not enrolled
-        assert "no enrolled admin" not in shell.run("operator", "rm", "ada").stderr
-        shell.ok("operator", "add", "ada", "--role", "admin")
-        for source in ("removal", "error"):
-            removal = shell.run("operator", "rm", "admin")
-            messages = removal.stderr if source == "removal" else shell.refused(3, "secret", "ls")
-            add, enrol = re.findall(r"`strongroom ([^`]*--[^`]*)`", messages)[-2:]
-            token = root.ok(*add.split(), socket)
-            shell.ok(*enrol.split(), stdin=token.encode())
-            assert removal.code == 0
-            assert shell.json("secret", "ls") == []
+        (removal,) = re.findall(r"`strongroom (.*?)`", shell.refused(1, "operator", "rm", "admin"))
+        assert shell.json("secret", "ls") == []
+        root.ok(*removal.split(), socket)
+        refusal = shell.refused(3, "secret", "ls")
+        add, enrol = re.findall(r"`strongroom ([^`]*--[^`]*)`", refusal)[-2:]
+        shell.ok(*enrol.split(), stdin=root.ok(*add.split(), socket).encode())
+        assert shell.json("secret", "ls") == []
+
+
+def test_admin_who_removes_themselves_gets_the_response():
+    """This uses etcd, with which a manager usually sees the removal before it has responded."""
+    with running_cluster(agents=0, engine="etcd") as cluster:
+        shell, ada = open_admin_shell(cluster), CommandLine(cluster.base / "ada")
+        token = shell.ok("operator", "add", "ada", "--role", "admin").encode()
+        ada.ok("operator", "enrol", "--manager", cluster.managers[0].join, stdin=token)
+        shell.ok("operator", "rm", "admin")
+        shell.refused(3, "secret", "ls")
 
 
 def test_admin_who_names_themselves_first_removes_all_and_leaves_commands_for_another(shell):

@@ -279,12 +279,12 @@ def change_managers(cluster: RunningCluster) -> None:
     cluster.join_manager(second)
     cluster.ok("POST", "/v1/authorities/workload/rotate")
     cluster.ok("GET", "/v1/authorities")
-    second.stop()
-    wait_until(lambda: first.admin("GET", "/admin/lost-quorum").status == 200, "the quorum is lost")
-    first.admin_steps("/admin/recover-quorum", {"data_may_be_lost": True})
     first.admin(
         "POST", "/admin/operator-renew", {"name": "root", "csr": encode_base64(make_csr(new_key()))}
     )
+    second.stop()
+    wait_until(lambda: first.admin("GET", "/admin/lost-quorum").status == 200, "the quorum is lost")
+    first.admin_steps("/admin/recover-quorum", {"data_may_be_lost": True})
 
 
 @pytest.mark.needs_root

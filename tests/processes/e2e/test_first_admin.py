@@ -47,7 +47,7 @@ def test_commands_printed_by_init_move_admin_access_to_another_machine() -> None
         token = here.home / "ada.token"
         assert find_leftover_credentials() == {str(key), str(token), str(context)}
         there.ok(*(str(token) if word == token.name else word for word in enrol))
-        assert "no enrolled admin" not in there.run(*remove).stderr
+        assert there.run(*remove).code == 0
         (accept,) = re.findall(r"`(strongroom operator accept .*?)`", PAGE.read_text())
         assert "operator accept" in there.run("status").stdout
         there.ok(*accept.split()[1:])

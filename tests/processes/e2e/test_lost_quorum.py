@@ -51,8 +51,7 @@ def test_quorum_recovery_makes_the_surviving_manager_the_only_manager() -> None:
         recovered = shell.ok(*RECOVER, "--yes", *here)
         assert "this manager is now the only one of the cluster" in recovered
         cluster.managers = [survivor]
-        assert "these operators still have access, as do all nodes: admin" in recovered
-        assert cluster.ok("GET", "/v1/teams/red")["groups"] == {}
+        assert "you wait for admission" in shell.run("secret", "ls").stderr
         run_commands(shell, recovered)
         assert cluster.ok("GET", "/v1/teams/red")["groups"] == {"dev": "use"}
         names = [manager["name"] for manager in cluster.ok("GET", "/v1/managers")["managers"]]
@@ -78,10 +77,10 @@ def test_quorum_recovery_makes_the_surviving_manager_the_only_manager() -> None:
 
 
 @pytest.mark.threat("T-136")
-def test_quorum_recovery_can_block_nodes_and_operators_until_an_admin_approves_them() -> None:
+def test_quorum_recovery_blocks_nodes_and_operators_until_an_admin_approves_them() -> None:
     """The surviving manager may have been offline when someone's access was revoked, so recovering
-    from its data could give that access back. With `--await-admission`, nodes and operators
-    therefore have no access until an admin has approved them again.
+    from its data could give that access back. Nodes and operators therefore have no access
+    until an admin has approved them again.
     """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
@@ -109,7 +108,7 @@ def test_quorum_recovery_can_block_nodes_and_operators_until_an_admin_approves_t
         key_file.write_text(cluster.unlock_key)
         survivor.start()
         admin.ok("unlock", "--detach", "--key-file", str(key_file), *here)
-        printed = admin.ok(*RECOVER, "--await-admission", "--yes", *here)
+        printed = admin.ok(*RECOVER, "--yes", *here)
 
         survivor.kill()
         survivor.start()

@@ -26,6 +26,7 @@ def test_credentials_created_by_a_removed_admin_can_be_listed_and_revoked(tmp_pa
         shell.ok("key", "unlock", "add", "spare", "--output", "spare.key", *AS_BOB)
         shell.ok("backup", "key", "create", "--output", "bob-recovery.key", *AS_BOB)
         shell.ok("token", "create", "--role", "worker", "--uses", "9", "--output", "t", *AS_BOB)
+        assert site.join("t", "laptop")
         site.set_provider(*AS_BOB)
         site.add_operator("carol", "auditor", *AS_BOB)
         shell.ok("operator", "add", "unused", "--role", "admin", "--output", "unused", *AS_BOB)
@@ -44,34 +45,30 @@ def test_credentials_created_by_a_removed_admin_can_be_listed_and_revoked(tmp_pa
         )
         assert "was removed" not in site.fetch_findings()
 
-        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in read_page_commands(PLACE))
+        removal, _, accept = (shlex.split(c)[1:] for c in read_page_commands(PLACE))
         first_list = shell.ok(*removal)
         assert "carol" in first_list
-        # bob's token and provider still work, and the node and user they admit are listed too.
-        assert site.join("t", "laptop")
+        assert not site.join("t", "late")
+        # bob's provider still works, and the user whom it admits is listed too.
         alias = site.sign_on("alias", "admins")
         shell.ok(*accept)
         shell.ok("operator", "add", "bob", "--role", "auditor", "--output", "namesake")
         assert site.try_unlock("spare.key")
         leftovers = shell.ok("operator", "leftovers", "-q").split()
         kinds = [leftover.partition("/")[0] for leftover in leftovers]
-        assert kinds.count("token") == 1
+        assert "token" not in kinds
         assert kinds.count("recovery-key") == 2
-        assert len(kinds) == 12
+        assert len(kinds) == 11
         assert {"operator/puppet", "node/laptop", "operator/alias-example.org"} < set(leftovers)
         assert "backup key rm" in site.fetch_findings()
-        assert shell.ok("operator", "leftovers").rstrip().endswith("strongroom key rotate --root")
         assert "still gives access" in shell.ok("status", *site.as_root)
         assert "still gives access" not in site.fetch_findings("--context", "signer")
 
         output = run_commands(shell, first_list, without=("carol",))
-        assert "unlock key first" in output.partition("these keys open the new root key")[2]
-        assert "node laptop" in site.fetch_findings()
+        assert "the root key is replaced" in output
+        assert "alias-example.org" in site.fetch_findings()
         run_commands(shell, shell.ok("operator", "leftovers", "bob"))
         assert "was removed" not in site.fetch_findings()
-        # Those removals came after the rotation, and within an hour of it.
-        assert "the root key is replaced" in shell.ok(*rotation[0])
-        assert "--again" in shell.ok(*rotation[0])
 
         for context in ("bob", "between", "puppet", "signer"):
             shell.refused(3, "status", "--context", context)
@@ -90,9 +87,9 @@ def test_documented_offboarding_steps_find_and_rotate_the_secrets_of_a_removed_o
     with rights_site(tmp_path) as site:
         shell = site.shell
 
-        def follow(command):
+        def follow(command, *flags):
             assert f"strongroom {command}" in read_section(PAGES, PLACE)
-            return shell.ok(*command.replace("NAME FILE", "db new.txt").split())
+            return shell.ok(*command.replace("NAME FILE", "db new.txt").split(), *flags)
 
         site.add_operator("bob", "member")
         shell.ok("team", "create", "blue", "--member", "bob", "--grant", "app=shop:control")
@@ -104,10 +101,10 @@ def test_documented_offboarding_steps_find_and_rotate_the_secrets_of_a_removed_o
         assert "blue" in follow("audit query --action operator.remove")
         assert "app=shop" in follow("team ls")
         follow("secret rotate NAME FILE")
-        shown, *_ = follow("key unlock rotate first --output -").splitlines()
-        (shell.home / "new.key").write_text(shown)
+        assert "the root key is replaced" in follow(
+            "key unlock rotate first", "--output", "new.key"
+        )
         assert "secret/db" in follow("audit query --caller operator/bob")
-        assert "the root key is replaced" in follow("key rotate --root")
         follow("backup create FILE")
         assert site.keys_that_open_a_new_backup("first.key", "new.key") == {"new.key"}
 

@@ -13,7 +13,7 @@ VIEWS = {
     "/deliveries": "mounted",
     "/secrets/new-secret": "strongroom secret rotate new-secret FILE",
     "/nodes": "ready",
-    "/nodes/n1": "strongroom node evict NAME --rotate",
+    "/nodes/n1": "strongroom node evict NAME",
     "/rollouts": "finished",
     "/services": "new-secret",
     "/services/web": "1 of 1 with files in place",

@@ -160,7 +160,7 @@ def test_removed_node_joins_again_and_gets_its_files(machine: Machine) -> None:
 
 def test_removed_last_admin_is_replaced(machine: Machine) -> None:
     here, refusal = "undo#the-last-admin-is-removed", "the certificate is missing or not accepted"
-    machine.ok("strongroom operator rm admin")
+    machine.ok("strongroom operator rm admin --admin-socket")
     assert refusal in read_error(machine, "strongroom status")
     assert f"`{refusal}`" in read_section(PAGES, here)
     type_commands(machine, read_page_commands(here))

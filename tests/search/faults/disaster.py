@@ -142,7 +142,7 @@ class Disaster:
         """Remove each node that is not both in the backup and currently running.
 
         An agent that joined after the backup is stopped. A node that is in the backup but has no
-        running agent is evicted.
+        running agent is removed.
         """
         cluster = self.cluster
         for agent in list(cluster.agents):
@@ -154,7 +154,7 @@ class Disaster:
         staying = {agent.name for agent in cluster.agents}
         for node in cluster.ok("GET", "/v1/nodes")["nodes"]:
             if node["name"] not in staying and node["state"] != "evicted":
-                cluster.ok("POST", f"/v1/nodes/{node['name']}/evict", {})
+                cluster.ok("DELETE", f"/v1/nodes/{node['name']}")
 
     def run_workload(self) -> None:
         """Run the test clients against the restored cluster while injecting faults.

@@ -24,6 +24,10 @@ TESTS: Final = {
     "cluster/seal/unlock.py": ("unit/seal/test_unlock*.py", _SEAL),
     "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),
     "cluster/control/callers.py": ("unit/control/test_callers*.py",),
+    "cluster/control/rules/identity/token_creators.py": (
+        "unit/control/operations/test_tokens_creators.py",
+        "unit/control/test_callers*.py",
+    ),
     "cluster/control/operations/tokens.py": (
         "unit/control/operations/test_tokens*.py",
         "unit/control/operations/test_enrolment.py unit/control/operations/test_node_trust.py",

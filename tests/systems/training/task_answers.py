@@ -347,7 +347,7 @@ WALKS = (
     build_walk(
         "stolen-node",
         (
-            "strongroom node evict node2 --rotate",
+            "strongroom node evict node2",
             "still accepts the stolen credential - values that node2 had",
         ),
         (
@@ -379,7 +379,7 @@ WALKS = (
     build_walk(
         "stolen-node",
         (
-            """strongroom node evict node2 --rotate; third-party issue new; third-party revoke 1
+            """strongroom node evict node2; third-party issue new; third-party revoke 1
             strongroom secret rotate twitter-credential new
             strongroom node update node1 --label-add side=right
             until strongroom service ps twitter | grep -q 'node1 .*ready'; do sleep 1; done""",

@@ -34,7 +34,10 @@ WAITS = {
         ("GET /v1/managers", {"managers": []}),
     ),
     "node evict n1": (
-        ("POST /v1/nodes/n1/evict", {"id": "n1", "name": "n1", "held": 1, "secrets": []}),
+        (
+            "POST /v1/nodes/n1/evict",
+            {"id": "n1", "name": "n1", "rotating": 0, "must_rotate": 0, "secrets": []},
+        ),
         ("GET /v1/nodes/n1/exposure", {"held": 0, "live": 0, "receipts": []}),
     ),
 }

@@ -13,13 +13,19 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.cluster import (
+    SIGN_ON_ID,
+    ManagerRecord,
+    ManagerState,
+    SignOnRecord,
+)
 from strongroom.cluster.store.records.members import (
     NOT_ADMITTED,
     Level,
     NodeRecord,
     OperatorRecord,
     OperatorRole,
+    Person,
     TeamRecord,
 )
 from tests.harness.components.stores import build_cluster_record, build_store_view
@@ -90,6 +96,24 @@ async def test_removed_node_operator_or_manager_is_refused_despite_valid_certifi
     await lab.write(record)
     with pytest.raises(refusal):
         principal_of(build_caller(kind), lab.view)
+
+
+async def test_login_is_accepted_only_while_there_is_a_provider(lab: ControlLab) -> None:
+    person = Person("https://id.example", "1")
+    await lab.write(msgspec.structs.replace(build_operator(OperatorRole.ADMIN), person=person))
+    with pytest.raises(Unauthenticated):
+        principal_of(build_caller(Kind.OPERATOR), lab.view)
+    await lab.write(
+        SignOnRecord(
+            id=SIGN_ON_ID,
+            issuer=person.issuer,
+            client_id="c",
+            name_claim="n",
+            groups_claim="g",
+            ttl_s=300.0,
+        )
+    )
+    assert principal_of(build_caller(Kind.OPERATOR), lab.view).role is Role.ADMIN
 
 
 async def test_service_certificate_does_not_authenticate_a_caller(lab: ControlLab) -> None:

@@ -8,27 +8,35 @@ from typing import Any
 import msgspec
 import pytest
 
-from strongroom.cluster.control.callers import LOCAL_ROOT
+from strongroom.cluster.control import callers
+from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
+from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on import id_token as id_token_module
 from strongroom.cluster.features.sign_on.admission import MACHINES, MOST_TAKEN
 from strongroom.cluster.features.sign_on.identity import SignedOn
+from strongroom.cluster.features.sign_on.ldap.check import Verdict, apply_verdict
+from strongroom.cluster.features.sign_on.operations import OPERATORS_PER_WRITE
 from strongroom.cluster.features.sign_on.provider_keys import PAUSE_S
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.operators import OperatorDraft, SigningRequest
+from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
     NotFound,
     PermissionDenied,
+    Unauthenticated,
     Unavailable,
 )
-from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretText
-from strongroom.cluster.store.records.members import OperatorRole
+from strongroom.cluster.store.records.cluster import SIGN_ON_ID
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from strongroom.cluster.store.steps import Remove, Write
 from strongroom.cluster.store.view import View
 from tests.harness.servers.id_tokens import (
     generate_signer,
@@ -192,6 +200,88 @@ async def test_nobody_signs_on_after_the_provider_is_removed(cluster: ProviderCl
     await cluster.sign_on.remove(cluster.context())
     with pytest.raises(NotFound):
         await cluster.login("bob")
+
+
+def authenticate(cluster: ProviderCluster, operator: OperatorRecord) -> Principal:
+    """Present the newest certificate that `operator` had when its record was read."""
+    view = cluster.parts.store.view
+    identity = SpiffeId(cluster.parts.store.cluster.trust_domain, Kind.OPERATOR, operator.id)
+    return principal_of(Caller(identity, int(operator.serials[0], 16), "f", 0.0), view)
+
+
+async def sign_on_with_token(cluster: ProviderCluster, name: str) -> OperatorRecord:
+    """Let an admin sign on and create a join token; return their record."""
+    operator = cluster.get_operator((await cluster.login(name, groups=["root"]))["name"])
+    context = cluster.context(authenticate(cluster, operator))
+    await cluster.parts.cases.tokens.create(context, TokenDraft(role="worker", ttl_s=3_600))
+    return operator
+
+
+def count_tokens(cluster: ProviderCluster) -> int:
+    return len(cluster.parts.cases.tokens.list(ADMIN)["tokens"])
+
+
+@pytest.mark.threat("T-233")
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_removing_the_provider_ends_all_logins_and_their_tokens_for_good(
+    cluster: ProviderCluster, is_interrupted: bool
+) -> None:
+    await cluster.connect(admin_group="root")
+    people = [await sign_on_with_token(cluster, f"p{n}") for n in range(OPERATORS_PER_WRITE + 2)]
+    assert count_tokens(cluster) == len(people)
+
+    def assert_all_ended() -> None:
+        assert count_tokens(cluster) == 0
+        for operator in people:
+            with pytest.raises(Unauthenticated):
+                authenticate(cluster, operator)
+
+    if is_interrupted:  # after its first transaction
+        store = cluster.parts.store
+        await store.commit(Write((Remove(store.view.sign_on[SIGN_ON_ID]),)))
+    else:
+        await cluster.sign_on.remove(cluster.context(authenticate(cluster, people[0])))
+        assert not any(cluster.get_operator(operator.id).serials for operator in people)
+    assert_all_ended()
+    await cluster.connect(admin_group="root")
+    assert_all_ended()
+    assert (await sign_on_with_token(cluster, "p0")).created_at == people[0].created_at
+    assert count_tokens(cluster) == 1
+
+
+@pytest.mark.control(
+    "T-233", without="cluster/control/rules/identity/token_creators.py::has_lost_provider"
+)
+async def test_login_outlives_its_provider_without_the_check(cluster, monkeypatch) -> None:
+    await cluster.connect(admin_group="root")
+    bob = await sign_on_with_token(cluster, "bob")
+    for module in (callers, token_creators):
+        monkeypatch.setattr(module, "has_lost_provider", lambda *_: False)
+    await cluster.sign_on.remove(cluster.context())
+    assert authenticate(cluster, bob).role is Role.ADMIN
+
+
+@pytest.mark.threat("T-232")
+@pytest.mark.parametrize("how", ["login", "new admin group", "directory", "hand-over"])
+async def test_token_of_a_demoted_admin_stays_ended_after_a_promotion(cluster, how) -> None:
+    await cluster.connect(admin_group="root")
+    bob = await sign_on_with_token(cluster, "bob")
+    await cluster.login("bob", groups=["root"])
+    assert count_tokens(cluster) == 1
+    if how == "login":
+        await cluster.login("bob", groups=[])
+    elif how == "new admin group":
+        await cluster.connect(admin_group="other")
+        await cluster.connect(admin_group="root")
+    elif how == "directory":
+        settings = cluster.parts.store.view.sign_on[SIGN_ON_ID].record
+        await cluster.replace_operator(apply_verdict(settings, bob, Verdict("dn", frozenset()), {}))
+    else:
+        await cluster.sign_on.admit(cluster.context(), bob.id, subject="somebody-else")
+        await cluster.sign_on.admit(cluster.context(), bob.id, subject=bob.person.subject)
+    assert count_tokens(cluster) == 0
+    assert (await cluster.login("bob", groups=["root"]))["role"] == "admin"
+    assert count_tokens(cluster) == 0
 
 
 async def test_fetching_provider_keys_is_rate_limited(cluster: ProviderCluster) -> None:

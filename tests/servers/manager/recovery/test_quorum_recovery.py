@@ -121,6 +121,7 @@ async def test_only_the_surviving_manager_serves_after_a_quorum_recovery(
         assert [key.name for key in store.cluster.unlock_keys] == ["first"]
         waiting_rights = [right["id"] for right in rights_rules.list_all(store.view)]
         assert waiting_rights == [
+            "operator/ada",
             "sign-on",
             "team/red/group/dev",
             "recovery-key/k",
@@ -199,7 +200,7 @@ async def test_recovery_interrupted_at_any_step_leaves_either_the_old_or_the_new
 ):
     """Simulates a crash after each step of quorum recovery, and then retries the recovery."""
     place = RecoveryDirectory(two.survivor)
-    request = RecoverRequest(data_may_be_lost=True, await_admission=True)
+    request = RecoverRequest(data_may_be_lost=True, await_admission=False)  # which is ignored
     step, ended = 0, False
     while not ended:
         messages: list[str] = []

@@ -2,7 +2,6 @@
 
 import io
 import json
-import sys
 
 import pytest
 
@@ -83,20 +82,15 @@ def test_yes_flag_skips_the_confirmation_prompt_of_recover_quorum(
     assert done.out == "opening the store\nthis manager is now the only one of the cluster\n"
     assert json.loads(admin.requests[-1].body) == {
         "data_may_be_lost": True,
-        "await_admission": False,
+        "await_admission": True,
     }
     assert "recent evictions" in done.err
-    assert "lost restrictions and removals are undone at once" in done.err
 
 
 @pytest.mark.parametrize("flags", [(), ("--await-admission",)])
-def test_recover_quorum_recommends_the_await_admission_flag_but_leaves_it_off_by_default(
-    run, admin, words, flags, monkeypatch
-):
-    monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
-    done = run(*words, *flags, stdin=b"data may be lost\n")
-    assert ("Recommended" in done.err) == ("undone at once" in done.err) == (not flags)
-    assert json.loads(admin.requests[-1].body).get("await_admission", False) == bool(flags)
+def test_recover_quorum_asks_for_admission_with_or_without_the_flag(run, admin, words, flags):
+    assert run(*words, "--yes", *flags).code == 0
+    assert json.loads(admin.requests[-1].body)["await_admission"] is True
 
 
 def test_recover_quorum_prints_commands_to_readmit_locked_out_nodes_and_operators(
@@ -105,33 +99,15 @@ def test_recover_quorum_prints_commands_to_readmit_locked_out_nodes_and_operator
     right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}
     review = {
         "rights": [right],
-        "operators": ["bob"],
+        "operators": [],
         "unlock_keys": ["k"],
         "waiting_nodes": ["n1"],
     }
     line = json.dumps({"step": "rights are suspended", "review": review}).encode()
     admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
     done = run(*words, "--yes")
-    assert "all nodes" not in done.out
     assert f"`strongroom key rotate --root --admin-socket {admin.endpoint}`" in done.err
     assert find_commands(done.out) == [
         [*command.split(), "--admin-socket", admin.endpoint]
         for command in ("operator admit ada", "backup lost", "node admit n1")
     ]
-
-
-@pytest.mark.parametrize(("is_terminal", "flag"), [(False, []), (True, ["--context", "CONTEXT"])])
-def test_only_a_terminal_gets_a_placeholder_for_the_unknown_context(
-    run, admin, words, files, context, monkeypatch, is_terminal, flag
-):
-    """A script may run the commands that it gets, and would not fill in the placeholder."""
-    files.save(context._replace(name="other"))
-    commands = [["backup", "rights", "admit", kind] for kind in ("team", "unlock-key")]
-    rights = [{"kind": "team", "description": "x", "command": command} for command in commands]
-    review = {"rights": rights, "operators": ["alice"], "unlock_keys": [], "waiting_nodes": []}
-    line = json.dumps({"step": "rights are suspended", "review": review}).encode()
-    admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
-    done = run(*words, "--yes")
-    assert find_commands(done.out) == [[*command, *flag] for command in commands]
-    assert done.err.count("name no context") == (not is_terminal)

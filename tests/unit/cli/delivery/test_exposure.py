@@ -119,7 +119,7 @@ def test_evict_detach_sends_only_the_eviction_request(
 ) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     assert run("node", "evict", "n1", "--detach", *flags).code == 0
-    assert manager.get_only_request().json == {"rotate": bool(flags)}
+    assert manager.get_only_request().json == {"rotate": True}
 
 
 @pytest.mark.parametrize("flags", [(), ("--detach",)])

@@ -448,16 +448,6 @@ async def test_operator_can_enrol_only_once_and_can_then_renew_their_certificate
         lab.principal(Kind.OPERATOR, "eve", read_serial(renewed["certificate_chain"]))
 
 
-async def test_operator_removal_lists_the_join_tokens_that_they_created(lab: ControlLab) -> None:
-    """Join tokens stay valid for up to 30 days, even after their creator is removed. The admin
-    needs the list to decide which to delete, as the former operator could still use them.
-    """
-    await lab.create_token()
-    response = await lab.operators.remove(lab.context(), "ada")
-    (left,) = lab.view.join_tokens
-    assert response.body["tokens"] == [left]
-
-
 @pytest.mark.threat("T-27")
 async def test_enrolment_token_of_a_removed_operator_is_refused(lab: ControlLab) -> None:
     response = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))

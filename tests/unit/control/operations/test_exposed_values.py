@@ -1,4 +1,4 @@
-"""A value that an evicted node had stays marked as exposed, even if it is stored again."""
+"""A value that an evicted node had is refused in a rotation, and marked in a new secret."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback
-from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import RotationSchedule
@@ -37,12 +37,19 @@ async def lab(stores: StoreFixture) -> DispatchLab:
     return lab
 
 
-async def evict(lab: DispatchLab, *, rotate: bool = True) -> dict[str, Any]:
-    return (await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=rotate))).body
+async def evict(lab: DispatchLab) -> dict[str, Any]:
+    return (await lab.evictions.evict(lab.context(), NODE, Eviction())).body
 
 
 async def rotate(lab: DispatchLab, value: bytes, by: Principal = ADMIN) -> dict[str, Any]:
     return (await lab.secrets.rotate(lab.context(by), "db", SecretBytes(value))).body
+
+
+async def assert_refused(lab: DispatchLab, value: bytes = STOLEN) -> None:
+    before = lab.view.secret_by_name("db").record
+    with pytest.raises(Conflict, match=NODE):
+        await rotate(lab, value)
+    assert lab.view.secret_by_name("db").record == before
 
 
 async def create_secret(lab: DispatchLab, name: str, value: bytes, by: Principal) -> dict[str, Any]:
@@ -78,10 +85,7 @@ async def test_secret_stays_flagged_as_compromised_if_a_rotation_reuses_the_leak
 ) -> None:
     await evict(lab)
     for _ in range(2):
-        response = await rotate(lab, value)
-        assert response["exposed_by"] == NODE
-        assert response["must_rotate"] == MARK
-        assert await prune(lab)
+        await assert_refused(lab, value)
         assert get_exposure_warning(lab) == MARK
         assert await get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
@@ -92,7 +96,6 @@ async def test_rotating_to_a_different_value_clears_the_warning_about_a_compromi
     lab: DispatchLab, value: bytes
 ) -> None:
     await evict(lab)
-    await rotate(lab, STOLEN)
     assert "exposed_by" not in await rotate(lab, value)
     await prune(lab)
     assert get_exposure_warning(lab) == ""
@@ -107,8 +110,7 @@ async def test_leaked_value_is_still_recognised_after_the_store_encryption_key_i
     assert await prune(lab) == [1]
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy), ())
     other = DispatchLab(stores, await stores.open("m2"))
-    assert (await rotate(other, STOLEN))["must_rotate"] == MARK
-    assert await get_live_exposure(other) == (1, ["db"])
+    await assert_refused(other)
 
 
 async def test_reuse_of_a_value_that_an_early_release_marked_without_a_digest_is_detected(
@@ -122,7 +124,7 @@ async def test_reuse_of_a_value_that_an_early_release_marked_without_a_digest_is
     await lab.write(msgspec.structs.replace(secret, versions=(marked, *later)))
     assert not lab.view.exposed_values.values()
     assert await prune(lab) == [1]
-    assert (await rotate(lab, STOLEN))["must_rotate"] == MARK
+    await assert_refused(lab)
 
 
 async def test_secret_version_that_repeats_a_leaked_value_counts_as_compromised(
@@ -134,7 +136,7 @@ async def test_secret_version_that_repeats_a_leaked_value_counts_as_compromised(
     """
     await rotate(lab, STOLEN + b"\n")
     await prune(lab, keep=5)
-    await evict(lab, rotate=False)
+    await lab.nodes.remove(lab.context(), NODE)
     assert get_exposure_warning(lab) == ""
     assert await get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
@@ -211,5 +213,5 @@ async def test_node_eviction_records_all_leaked_values_even_if_they_exceed_one_t
 async def test_rotation_succeeds_even_if_the_records_of_leaked_values_are_damaged(lab: DispatchLab):
     await evict(lab)
     lab.view.table(Kind.EXPOSED_VALUE).poison("damaged")
-    assert (await rotate(lab, STOLEN))["must_rotate"] == MARK
+    await assert_refused(lab)
     assert "exposed_by" not in await rotate(lab, b"fresh")

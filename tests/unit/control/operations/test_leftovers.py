@@ -1,6 +1,4 @@
-"""Operators and tokens created by a removed admin are listed until someone removes or approves
-them.
-"""
+"""What a removed admin created is listed until someone removes or accepts it."""
 
 from datetime import timedelta
 
@@ -18,9 +16,8 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.rights import LeftoverChoice
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
-from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
+from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import build_node_record
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_operator
 
 BOB = build_operator("bob", Role.ADMIN)
@@ -144,22 +141,17 @@ async def test_removing_an_admin_lists_operators_that_an_early_release_stored_wi
         await lab.write(msgspec.structs.replace(lab.view.operators[name].record, created_by=""))
     now_s = lab.clock.now_s()
     await lab.write(OperatorRecord(id="unaudited", role=OperatorRole.ADMIN, created_at=now_s))
-    token = await lab.tokens.create(lab.context(BOB), TokenDraft(role="worker", ttl_s=86400))
     removed = await lab.operators.remove(lab.context(), "bob")
     assert removed.body["unknown_origin"] == ["unaudited"]
-    expected = {"operator/earlier", "operator/recent", f"token/{token.body['id']}"}
+    expected = {"operator/earlier", "operator/recent"}
     assert {row["id"] for row in removed.body["leftovers"]} == expected
     assert set(list_leftovers(lab)) == expected
 
 
-async def test_removing_an_admin_lists_their_tokens_for_replacing_a_node_key(lab):
-    await lab.write(build_node_record("n1"))
-    await lab.tokens.create(
-        lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)
-    )
-    (token,) = (
-        t.record for t in lab.view.join_tokens.values() if t.record.role is TokenRole.WORKER
-    )
-    await lab.write(msgspec.structs.replace(token, name="trust/n1"))
-    (leftover,) = (await lab.operators.remove(lab.context(), "bob")).body["leftovers"]
-    assert leftover["description"] == f"trust token {token.id} for node n1, created by bob"
+async def test_unused_tokens_of_a_removed_admin_are_no_leftovers(lab):
+    await add_admin(lab, "carol")
+    bob = await add_admin(lab, "bob")
+    await lab.tokens.create(lab.context(bob), TokenDraft(role="worker", ttl_s=86400))
+    await lab.operators.add_again(lab.context(bob), "carol")
+    assert (await lab.operators.remove(lab.context(), "bob")).body["leftovers"] == []
+    assert list_leftovers(lab) == {}

@@ -1,4 +1,4 @@
-"""`node evict --rotate` treats a node's secrets as stolen, rotates them, and is safe to repeat."""
+"""`node evict` treats a node's secrets as stolen, rotates them, and is safe to repeat."""
 
 import pytest
 
@@ -6,11 +6,12 @@ from strongroom.cluster.control.operations.nodes import Evictions, operation_id
 from strongroom.cluster.control.policy import Action, Role
 from strongroom.cluster.control.requests import Result
 from strongroom.cluster.protocol.api.exposure import Eviction
+from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import NodeNotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.audit_chain import read_chain
-from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
+from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR, DEPLOYER, build_operator, build_service_draft
@@ -49,22 +50,55 @@ def get_outcomes(response: Result) -> dict[str, str]:
 NODE = "node-of-red"
 
 
-async def test_eviction_without_the_rotate_flag_marks_no_secret_as_compromised(lab: DispatchLab):
-    node_id = await join_node_with_secrets(lab, "db")
-    response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=False))
+@pytest.mark.threat("T-110")
+@pytest.mark.parametrize("body", [Eviction(), Eviction(rotate=False)])
+async def test_every_eviction_marks_the_secrets_of_the_node(lab: DispatchLab, body: Eviction):
+    await join_node_with_secrets(lab, "db")
+    response = await lab.evictions.evict(lab.context(), NODE, body)
     assert response.body["state"] == "evicted"
-    assert response.body["secrets"] == []
-    stored = lab.view.nodes.get(node_id)
-    assert stored is not None
-    assert stored.record.revoked_at is not None
+    assert get_secret(lab, "db").primary.exposed_by == NODE
+
+
+async def test_removing_a_node_marks_no_secret(lab: DispatchLab):
+    await join_node_with_secrets(lab, "db")
+    await lab.nodes.remove(lab.context(), NODE)
     assert get_secret(lab, "db").primary.exposed_at is None
+
+
+async def test_preview_and_eviction_name_the_services_that_no_other_node_can_take(lab: DispatchLab):
+    await lab.join("n1")
+    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"disk": "ssd"}))
+    only_n1 = ("node.labels.disk==ssd",)
+    services = {
+        "moves": {},
+        "everywhere": {"is_global": True},
+        "constrained": {"constraints": only_n1},
+        "global-and-constrained": {"is_global": True, "constraints": only_n1},
+        "two-replicas": {"replicas": 2},
+    }
+    for uid, (name, fields) in enumerate(services.items(), 21_000):
+        await lab.create_service(name, uid=uid, **fields)
+    await lab.run_rounds(lab.duty())
+    await lab.join("n2")
+    await lab.set_node_state(await lab.join("down"), NodeState.DOWN)
+    stranded = ["constrained", "global-and-constrained", "two-replicas"]
+    assert (await lab.exposure.of_node(AUDITOR, "n1"))["stranded"] == stranded
+    assert (await lab.evictions.evict(lab.context(), "n1", Eviction())).body["stranded"] == stranded
+
+
+async def test_repeated_eviction_still_names_a_service_without_a_node(lab: DispatchLab):
+    await join_node_with_secrets(lab, "db")
+    (service,) = (stored.record.name for stored in lab.view.services.values())
+    for _ in range(2):
+        response = await lab.evictions.evict(lab.context(), NODE, Eviction())
+        assert response.body["stranded"] == [service]
 
 
 @pytest.mark.threat("T-34")
 async def test_eviction_flags_only_the_secrets_that_the_node_had_as_compromised(lab: DispatchLab):
     await join_node_with_secrets(lab, "db", "key")
     await lab.create_secret("other")
-    response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await lab.evictions.evict(lab.context(), NODE, Eviction())
     assert get_outcomes(response) == {"db": "must be rotated", "key": "must be rotated"}
     assert response.body["must_rotate"] == 2
     assert response.body["rotating"] == 0
@@ -80,7 +114,7 @@ async def test_warning_about_a_compromised_version_ends_when_that_version_is_ret
     lab: DispatchLab,
 ):
     await join_node_with_secrets(lab, "db")
-    await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    await lab.evictions.evict(lab.context(), NODE, Eviction())
     await lab.rotate("db", b"second")
     for _ in range(3):
         await lab.run_rounds(lab.duty())
@@ -101,9 +135,9 @@ async def test_compromised_version_that_a_service_pins_is_still_flagged_after_a_
     await lab.services.create(lab.context(), build_service_draft("red", references=pinned))
     await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
-    await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    await lab.evictions.evict(lab.context(), NODE, Eviction())
     await lab.rotate("db", b"second")
-    response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await lab.evictions.evict(lab.context(), NODE, Eviction())
     assert get_outcomes(response) == {"db": "must be rotated"}
     assert lab.secrets.inspect(AUDITOR, "db")["must_rotate"] == (
         f"version 1 must be retired: node {NODE} was evicted"
@@ -121,12 +155,12 @@ async def test_eviction_rotates_secrets_that_have_a_rotation_schedule_and_lists_
     ]
     rotations = FakeRotations(lab)
     evictions = Evictions(lab.requests, lab.nodes, rotations)
-    response = await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await evictions.evict(lab.context(), NODE, Eviction())
     assert [name for name, _ in rotations.requests] == ["db"]
     assert get_outcomes(response)["key"] == "must be rotated"
     assert get_outcomes(response)["db"] in {"rotating", "nothing to do"}
     assert get_secret(lab, "db").primary.number == 2
-    again = await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    again = await evictions.evict(lab.context(), NODE, Eviction())
     assert len(rotations.requests) == 1, "its primary was never on the node"
     assert again.body["operation"] == response.body["operation"]
 
@@ -139,11 +173,11 @@ async def test_repeating_an_eviction_retries_a_rotation_that_could_not_start(
     rotations = FakeRotations(lab)
     evictions = Evictions(lab.requests, lab.nodes, rotations)
     rotations.refuse = True
-    response = await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await evictions.evict(lab.context(), NODE, Eviction())
     assert get_outcomes(response) == {"db": "must be rotated"}
     assert "the hook cannot be reached" in str(response.body["secrets"])
     rotations.refuse = False
-    await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    await evictions.evict(lab.context(), NODE, Eviction())
     assert len(rotations.requests) == 2
     assert get_secret(lab, "db").primary.number == 2
     assert response.body["operation"] == operation_id(node_id)
@@ -155,23 +189,18 @@ async def test_repeating_an_eviction_starts_no_second_rotation(lab: DispatchLab)
     await deliver(lab, rotating.node_id)
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
     context = lab.context()
-    first = await evictions.evict(context, "n1", Eviction(rotate=True))
+    first = await evictions.evict(context, "n1", Eviction())
     assert get_outcomes(first) == {"db": "rotating"}
     begun = [stored.record.id for stored in lab.view.rotations.values()]
     assert len(begun) == 1
-    await evictions.evict(context, "n1", Eviction(rotate=True))
+    await evictions.evict(context, "n1", Eviction())
     await lab.write(OperatorRecord(id="eve", role=OperatorRole.ADMIN, created_at=0.0))
     other = lab.context(build_operator("eve", Role.ADMIN))
-    assert get_outcomes(await evictions.evict(other, "n1", Eviction(rotate=True))) == {
-        "db": "rotating"
-    }
+    assert get_outcomes(await evictions.evict(other, "n1", Eviction())) == {"db": "rotating"}
     assert [stored.record.id for stored in lab.view.rotations.values()] == begun
     await rotating.carry_out(step_s=1.0)
     assert rotating.secret.primary.number == 2
-    assert (
-        get_outcomes(await evictions.evict(lab.context(), "n1", Eviction(rotate=True)))["db"]
-        != "rotating"
-    )
+    assert get_outcomes(await evictions.evict(lab.context(), "n1", Eviction()))["db"] != "rotating"
     assert len(lab.view.rotations) == 1
 
 
@@ -179,7 +208,7 @@ async def test_repeating_an_interrupted_eviction_finishes_it(lab: DispatchLab) -
     await join_node_with_secrets(lab, "db")
     await lab.nodes.remove(lab.context(), NODE)
     for _ in range(2):
-        response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+        response = await lab.evictions.evict(lab.context(), NODE, Eviction())
         assert get_outcomes(response) == {"db": "must be rotated"}
     links = [e for e in await list_audited_actions(lab) if e == Action.SECRET_EXPOSE.value]
     assert len(links) == 1, "the second time there was nothing left to write"
@@ -188,8 +217,8 @@ async def test_repeating_an_interrupted_eviction_finishes_it(lab: DispatchLab) -
 async def test_resent_eviction_request_gets_the_original_response(lab: DispatchLab) -> None:
     await join_node_with_secrets(lab, "db")
     context = lab.context()
-    first = await lab.evictions.evict(context, NODE, Eviction(rotate=True))
-    again = await lab.evictions.evict(context, NODE, Eviction(rotate=True))
+    first = await lab.evictions.evict(context, NODE, Eviction())
+    again = await lab.evictions.evict(context, NODE, Eviction())
     assert first.body == again.body
 
 
@@ -199,7 +228,7 @@ async def test_evicting_a_node_with_many_secrets_flags_them_all_as_compromised(
     """There are more secrets than one store transaction can flag."""
     names = [f"secret-{number:02}" for number in range(35)]
     await join_node_with_secrets(lab, *names)
-    response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await lab.evictions.evict(lab.context(), NODE, Eviction())
     assert response.body["must_rotate"] == len(names)
     assert all(get_secret(lab, name).primary.exposed_by == NODE for name in names)
 
@@ -210,7 +239,7 @@ async def test_eviction_flags_secrets_as_compromised_even_if_another_manager_del
     node_id = await lab.deploy_service("db")
     second = DispatchLab(stores, await stores.open("m2", "b2"))
     await deliver(second, node_id)
-    response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
+    response = await lab.evictions.evict(lab.context(), NODE, Eviction())
     assert get_outcomes(response) == {"db": "must be rotated"}
 
 
@@ -218,10 +247,10 @@ async def test_only_admins_evict(lab: DispatchLab) -> None:
     await join_node_with_secrets(lab, "db")
     for principal in (AUDITOR, DEPLOYER):
         with pytest.raises(PermissionDenied):
-            await lab.evictions.evict(lab.context(principal), NODE, Eviction(rotate=True))
+            await lab.evictions.evict(lab.context(principal), NODE, Eviction())
     assert get_secret(lab, "db").primary.exposed_at is None
     with pytest.raises(NodeNotFound):
-        await lab.evictions.evict(lab.context(), "no-such", Eviction(rotate=True))
+        await lab.evictions.evict(lab.context(), "no-such", Eviction())
 
 
 async def list_audited_actions(lab: DispatchLab) -> list[str]:

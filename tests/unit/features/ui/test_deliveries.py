@@ -189,7 +189,7 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
     paths = [request.path for request in manager.requests]
     assert paths == [f"/v1/nodes/n1/exposure?{LIMIT}", "/v1/nodes/n1", "/v1/lost-versions"]
-    assert "strongroom node evict NAME --rotate" in text
+    assert "strongroom node evict NAME" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
