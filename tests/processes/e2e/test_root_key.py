@@ -57,3 +57,40 @@ def test_secrets_are_delivered_during_a_root_key_rotation() -> None:
         cluster.join_manager(cluster.add_manager())
         for manager in cluster.managers:
             assert "store.integrity" not in manager.text()
+
+
+@pytest.mark.threat("T-98")
+def test_removals_replace_the_root_key_although_every_manager_is_killed() -> None:
+    with empty_cluster("etcd") as cluster:
+        cluster.initialise(3)
+        cluster.create_secret("shared", b"0")
+        shell = open_admin_shell(cluster)
+        for name in ("bob", "carol"):
+            shell.ok("key", "unlock", "add", name, "--output", f"{name}.key")
+        shell.ok("backup", "create", "old.backup")
+        old = load_root_key(cluster.managers[0], cluster.unlock_key)
+
+        for name in ("bob", "carol"):
+            cluster.ok("DELETE", f"/v1/unlock-keys/{name}")
+        for manager in cluster.managers:
+            manager.kill()
+        for manager in cluster.managers:
+            manager.start()
+        cluster.unlock_all()
+        wait_until(lambda: cluster.ok("GET", "/v1/keys/root")["step"] is None, "it is replaced")
+        wait_until(
+            lambda: (
+                old not in {load_root_key(each, cluster.unlock_key) for each in cluster.managers}
+            ),
+            "no seal file has the old root key",
+        )
+
+        assert "unlock-key/carol" in shell.ok("audit", "query", "--action", "unlock-key.remove")
+        shell.ok("audit", "verify")
+        written = shell.run("backup", "create", "--since", "old.backup", "new.backup")
+        assert "full backup" in written.stderr
+        (shell.home / "first.key").write_text(cluster.unlock_key)
+        shell.ok("backup", "verify", "new.backup", "--unlock-key-file", "first.key")
+        shell.ok("backup", "verify", "old.backup", "--unlock-key-file", "bob.key")
+        for manager in cluster.managers:
+            assert "store.integrity" not in manager.text()

@@ -82,7 +82,7 @@ def recover_destroyed_epochs(
     for candidate, blob in itertools.product(root_keys, wrapped):
         with contextlib.suppress(OpenFailed):
             epochs |= Keyring.unwrap(candidate, blob).epochs
-    return replace(keyring, epochs=epochs)
+    return replace(keyring, epochs=epochs, audit_only_below=0)
 
 
 def decrypt_events(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
@@ -104,7 +105,6 @@ class Maintenance:
     def _back_up(self, draw: random.Random) -> None:
         base = self.backups[-1] if self.backups else None
         while BACKUP in self.kinds and not self._stop.wait(draw.uniform(*BACKUP_PAUSE_S)):
-            # After a new root key, an increment of an earlier backup is refused.
             is_written = self._create_backup(base if draw.random() < INCREMENTS else None)
             base = self.backups[-1] if is_written else None
 
@@ -114,6 +114,8 @@ class Maintenance:
         start = time.monotonic() - self.began
         done = self.admin.run("backup", "create", str(path), *since)
         if done.code == 0:
+            # After a new root key, the command writes a full backup instead of an increment.
+            base = base if read_cover(path).head.base else None
             files = (*(base.files if base else ()), path)
             self.backups.append(Backup(files, start, time.monotonic() - self.began))
         elif path.exists():

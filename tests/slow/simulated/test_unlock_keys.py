@@ -18,6 +18,11 @@ def _list_outdated_managers(shell: CommandLine) -> list[str]:
     return waiting
 
 
+def _rate_root_key(shell: CommandLine) -> list[str]:
+    findings = shell.json("status")["findings"]
+    return [each["level"] for each in findings if each["code"] == "root_key_being_replaced"]
+
+
 def _refuses_key(manager: ManagerProcess, unlock_key: str) -> bool:
     response = manager.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]
     return "error" in response and response["error"]["code"] == "permission_denied"
@@ -36,8 +41,10 @@ def test_manager_applies_unlock_key_changes_made_while_it_was_down() -> None:
 
         output = shell.ok("key", "unlock", "add", "bob", "--output", "bob.key")
         assert f"without this change: {away.name}" in output
-        output = shell.ok("key", "unlock", "rm", "first")
-        assert "key rotate --root" in output
+        removal = shell.run("key", "unlock", "rm", "first")
+        assert removal.code == 0
+        assert f"waits for {away.name}: start" in removal.stderr
+        assert _rate_root_key(shell) == ["unhealthy"]
         refused = shell.refused(1, "key", "unlock", "rm", "bob")
         assert "last unlock key" in refused
         old, new = cluster.unlock_key, _read_key(shell, "bob.key")
@@ -57,6 +64,7 @@ def test_manager_applies_unlock_key_changes_made_while_it_was_down() -> None:
         wait_until(
             lambda: not _list_outdated_managers(shell), "the manager has taken over the change"
         )
+        wait_until(lambda: not _rate_root_key(shell), "the root key is replaced")
         away.stop()
         away.start()
         assert _refuses_key(away, old)

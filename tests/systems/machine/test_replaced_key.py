@@ -10,7 +10,7 @@ from tests.systems.machine.user import log_in_to_new_machine
 
 pytestmark = pytest.mark.needs_root
 
-MARKERS = ("under-leaked-key", "under-new-unlock-key", "under-new-root-key")
+MARKERS = ("under-leaked-key", "under-new-unlock-key", "after-all-steps")
 
 
 def steal_values(thief, user):
@@ -19,13 +19,13 @@ def steal_values(thief, user):
     return {name for name in MARKERS if compute_marker(name) in decrypted}
 
 
-def test_leaked_unlock_key_exposes_new_secrets_until_the_root_key_is_also_replaced(tmp_path):
+def test_leaked_unlock_key_opens_no_secret_that_is_stored_after_its_replacement(tmp_path):
     replace_unlock_key, verify, *other_steps = read_page_commands(
         "disasters#replace-a-key-that-was-on-the-disk"
     )
     thief = Thief(tmp_path)
     with log_in_to_new_machine("trixie", tmp_path) as user:
-        user.type(f"{SETUP} --unlock systemd")
+        user.type(f"{SETUP} --unlock systemd --unlock-key-file /root/unlock.key")
         user.type("marker under-leaked-key | strongroom secret create db-password")
         user.type("strongroom service create web --secret db-password")
         user.search.flush_memory()
@@ -36,19 +36,19 @@ def test_leaked_unlock_key_exposes_new_secrets_until_the_root_key_is_also_replac
         user.type(replace_unlock_key)
         user.type(verify)
         user.rotate_password("under-new-unlock-key")
-        assert "under-new-unlock-key" in steal_values(thief, user)
+        assert "under-new-unlock-key" not in steal_values(thief, user)
 
         for command in other_steps:
             user.type(command)
-        user.rotate_password("under-new-root-key")
+        user.rotate_password("after-all-steps")
         remaining = steal_values(thief, user)
         print("== with the old keys, the disk still gives:", remaining)
         print("== by itself, it gives:", steal_values(Thief(tmp_path), user))
-        assert "under-new-root-key" not in remaining
+        assert remaining <= {"under-leaked-key"}
 
         user.type("sudo systemctl restart strongroom-manager")
         user.guest.wait_for("strongroom secret ls")  # systemd has the new key
         user.search.flush_memory()
         assert user.search.find_leaks() == set()
         thief.unlock_keys.add(user.key.encode())  # the control: they lacked only this key
-        assert "under-new-root-key" in steal_values(thief, user)
+        assert "after-all-steps" in steal_values(thief, user)

@@ -8,6 +8,7 @@ import hashlib
 import mmap
 import re
 from contextlib import suppress
+from dataclasses import replace
 from itertools import product
 
 from strongroom.cluster.protocol.errors import ClusterError
@@ -60,7 +61,9 @@ class Thief:
         for piece, root_key in product(carve(raw, KEYRING_KEY, LARGEST_RECORD), self.root_keys):
             for wrapped in list_prefixes(piece.removeprefix(KEYRING_KEY)):
                 with suppress(ClusterError):
-                    self.keyrings[wrapped] = Keyring.unwrap(SecretBytes(root_key), wrapped)
+                    keyring = Keyring.unwrap(SecretBytes(root_key), wrapped)
+                    # A thief tries every key, also those that a manager reserves for the audit log.
+                    self.keyrings[wrapped] = replace(keyring, audit_only_below=0)
 
     def _open_values(self, raw):
         kind = Kind.SECRET_VALUE.value

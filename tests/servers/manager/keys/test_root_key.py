@@ -196,9 +196,7 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(  # noqa: PLR09
 
     for backup in (old_backup, meanwhile, await lab.create("new.backup")):
         assert verify_backup(backup, key).records["secret"] == 1
-    assert verify_backup(await lab.create_increment(meanwhile, "next.backup"), key).records[
-        "secret"
-    ]
+    assert read_cover(await lab.create_increment(meanwhile, "next.backup")).head.base == ""
 
     admitted: Any = await build_admission(cluster).admit(request, "127.0.0.2")
     sealed = b64decode(admitted["sealed"])

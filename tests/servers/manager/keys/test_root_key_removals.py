@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace as replace_fields
 
 from strongroom.cluster.backup.reading import read_cover
+from strongroom.cluster.control.operations import keys
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.rules.rights.waiting_rights import suspend_rights
@@ -133,6 +134,19 @@ async def test_withdrawn_unlock_key_and_old_seal_file_do_not_open_the_later_stor
     await advance_rotation(site.manager)
     assert site.store.cluster.root_rotation is None
     assert not await site.is_opened_by(bob)
+
+
+@pytest.mark.control(
+    "T-98", without="cluster/control/rules/identity/root_key.py::with_new_rotation"
+)
+async def test_old_seal_file_would_open_the_later_store_if_a_removal_started_no_rotation(
+    site, monkeypatch
+):
+    monkeypatch.setattr(keys, "with_new_rotation", lambda _view, cluster, **_: cluster)
+    bob = await site.add_key("bob")
+    await site.remove_key("bob")
+    await advance_rotation(site.manager)
+    assert await site.is_opened_by(bob)
 
 
 @pytest.mark.parametrize("waits", [False, True])
