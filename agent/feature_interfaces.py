@@ -95,6 +95,10 @@ class VolumeDriver:
         """
         return {}
 
+    def list_held(self) -> Iterable[tuple[str, tuple[str, wire.VersionKey]]]:
+        """Return (service id, (container, version)) for each old version that a container has."""
+        return ()
+
     def find_restarting(self) -> set[str]:
         """Return the ids of the services whose containers are restarted when files change."""
         return set()

@@ -3,6 +3,8 @@
 `exec` writes the records, and the agent reads them. Normally only two kinds of program have a
 record: those with secrets in their environment, and those that `exec` restarts on a change. Both
 kinds cannot load new files while they run. After a failed restart, any program but a job gets one.
+Jobs have a directory of their own: their records say which values are in use, but not whether the
+service works.
 
 A record contains neither secret values nor their hashes. It is valid as long as its `exec` process
 runs, even if the agent restarts.
@@ -23,7 +25,8 @@ from strongroom.agent.host.processes import identify
 from strongroom.agent.programs.launch import complain
 from strongroom.cluster.protocol.printable import printable
 
-_DIRECTORY: Final = "programs"
+PROGRAMS: Final = "programs"
+JOBS: Final = "jobs"
 
 State = Literal[
     "plain", "fixed", "starting", "unproven", "running", "failed", "crashed", "aborted", "succeeded"
@@ -77,13 +80,16 @@ class StartRecord:
     Create this object before the process changes its namespaces.
     """
 
-    def __init__(self, run_dir: Path, service: Mapping[str, object], command: str) -> None:
+    def __init__(
+        self, run_dir: Path, service: Mapping[str, object], command: str, directory: str = PROGRAMS
+    ) -> None:
         """Prepare a record for the program named `command`, in the agent's directory `run_dir`.
 
         `service` is the agent's description of the service, with its id and secret versions.
         """
         self._run_dir = os.open(run_dir, os.O_PATH | os.O_DIRECTORY)
-        self._path = f"{_DIRECTORY}/{identify(os.getpid())}"
+        self._directory = directory
+        self._path = f"{directory}/{identify(os.getpid())}"
         self._fields = {
             "service_id": service.get("service_id", ""),
             "program": f"{printable(Path(command).name)} (process {os.getpid()})",
@@ -100,7 +106,7 @@ class StartRecord:
         draft, flags = f"{self._path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         try:
             with suppress(FileExistsError):
-                os.mkdir(_DIRECTORY, 0o700, dir_fd=self._run_dir)
+                os.mkdir(self._directory, 0o700, dir_fd=self._run_dir)
             with linux.opened(draft, flags, 0o600, dir_fd=self._run_dir) as fd:
                 os.write(fd, content)
             os.rename(draft, self._path, src_dir_fd=self._run_dir, dst_dir_fd=self._run_dir)
@@ -115,12 +121,12 @@ class StartRecord:
         os.close(self._run_dir)
 
 
-def load_starts(run_dir: Path) -> Iterator[Start]:
+def load_starts(run_dir: Path, directory: str = PROGRAMS) -> Iterator[Start]:
     """Yield the start records of running programs, and delete the records of ended programs.
 
     A record that says how its program ended is yielded one last time, for the agent to learn that.
     """
-    for record in sorted((run_dir / _DIRECTORY).glob("*")):
+    for record in sorted((run_dir / directory).glob("*")):
         with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local
             has_ended = identify(int(record.stem.partition("-")[0])) != record.stem
             content = record.read_bytes()

@@ -84,6 +84,12 @@ class HookDirectory:
                 return described.secret
         return ""
 
+    def has_one_password(self, name: str) -> bool:
+        """Return whether the hook `name` is known to replace an account's only password."""
+        with suppress(HookFailed):
+            return bool(name) and _describe_kind(self._find(name)) == "postgresql-one-role"
+        return False
+
     def find_role_servers(self) -> dict[str, RoleServer]:
         """Find the hooks that create a separate PostgreSQL account (role) for each version.
 

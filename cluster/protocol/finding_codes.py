@@ -67,7 +67,7 @@ class Code(StrEnum):
     OTHER_PASSWORDS_ACCEPTED = auto()
     PRIMARY_REVOKED = auto()
     PINNED_VERSION_REVOKED = auto()
-    LOCKOUT_EXPECTED = auto()
+    PINNED_VERSION_LEAKED = auto()
     # Services.
     SERVICE_FAILING = auto()
     SERVICE_LACKS_TASKS = auto()

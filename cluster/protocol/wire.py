@@ -348,6 +348,16 @@ class Inventory(msgspec.Struct, frozen=True, tag="inventory"):
     policies: tuple[HeldPolicy, ...] = ()
 
 
+class HeldVersion(msgspec.Struct, frozen=True, array_like=True):
+    """A version that a service's files no longer contain, but that running programs still have."""
+
+    secret_id: str
+    version: int
+    """The version's number, or 0 if the agent does not know it."""
+    programs: str
+    """The names of the programs and containers, for display."""
+
+
 class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     """An agent's report on the outcome of applying a Snapshot or Delta to one service."""
 
@@ -374,6 +384,8 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
     codes: tuple[str, ...] = ()
     """The `NoticeCode`s of `notice`. Agents up to 0.9.0 omit this field."""
+    held: tuple[HeldVersion, ...] = ()
+    """The replaced versions that programs still have. Agents up to 0.9.0 omit this field."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -433,6 +445,8 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
     codes: tuple[str, ...] = ()
     """The `NoticeCode`s of `error`. Agents up to 0.9.0 omit this field."""
+    held: tuple[HeldVersion, ...] = ()
+    """The replaced versions that programs still have. Agents up to 0.9.0 omit this field."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):

@@ -3,7 +3,13 @@
 from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Written, operation
-from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
+
+
+class LoginGap(TypedDict):
+    """A response field that warns of a hook that replaces an account's only password."""
+
+    login_gap: NotRequired[bool]
+    """Whether logins will fail briefly, until the services receive the new password."""
 
 
 class Hook(TypedDict):
@@ -27,7 +33,7 @@ class HookTarget(Written):
     secret: str
 
 
-class HookTested(HookTarget, LockoutWarnings):
+class HookTested(HookTarget, LoginGap):
     """The result of a hook's test."""
 
     problem: str

@@ -7,9 +7,10 @@ cancel such pending revocations.
 from typing import Annotated, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
+from strongroom.cluster.protocol.api.hooks import LoginGap
 from strongroom.cluster.protocol.api.labels import ReadOnceWarning
-from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 from strongroom.cluster.protocol.api.rollouts import WAIT_LIMIT_S, FailureActionName
+from strongroom.cluster.protocol.api.usage import LeakWarnings
 
 
 class ScheduleDraft(Body):
@@ -49,7 +50,7 @@ class Schedule(TypedDict):
     next_at: str | None
 
 
-class ScheduleChanged(Written, ReadOnceWarning, LockoutWarnings):
+class ScheduleChanged(Written, ReadOnceWarning, LoginGap):
     """The response to a change of a secret's rotation schedule.
 
     The change may have removed a hook that had not finished revoking old versions. That hook is
@@ -98,7 +99,7 @@ class Rotation(TypedDict):
     finished_at: NotRequired[str | None]
 
 
-class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
+class RotationStarted(Written, LeakWarnings, ReadOnceWarning, LoginGap):
     """The response to a request to rotate a secret: the rotation was started or queued."""
 
     name: str
@@ -137,6 +138,17 @@ class QueuedRotation(TypedDict):
     requested_by: str
 
 
+class Holder(TypedDict):
+    """A service on a node that still uses a replaced version."""
+
+    service: str
+    node: str
+    why: str
+    """A code for the reason, such as `restarting`, `environment` or `node_down`."""
+    programs: str
+    """The programs or containers that have the version, for display; empty if unknown."""
+
+
 class OwedRevocation(TypedDict):
     """A version that a hook must still revoke."""
 
@@ -146,6 +158,8 @@ class OwedRevocation(TypedDict):
     attempts: int
     due_at: str | None
     reason: str
+    holders: NotRequired[list[Holder]]
+    """In the state `held`, at most ten of the holders that the caller may see."""
 
 
 class RevokedVersion(TypedDict):
@@ -212,7 +226,10 @@ def start_rotation(name: str, *, body: RotationDraft) -> RotationStarted:
     running, the new rotation may be queued.
 
     Set `overlap_s` to 0 for an urgent rotation. This also ends the overlap of all older versions
-    that are still valid.
+    that are still valid, and their revocations wait for no program or node.
+
+    If the hook replaces an account's only password, any other rotation is refused while a program
+    or node would be left with the old one.
     """
 
 

@@ -267,6 +267,14 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether each renewal of the service's certificate restarts running containers."""
 
 
+class HeldVersion(msgspec.Struct, frozen=True):
+    """A replaced version that programs of a task still have; see `wire.HeldVersion`."""
+
+    secret_id: str
+    version: int
+    programs: str
+
+
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The agent's last report about a task; id is the task's id.
 
@@ -307,6 +315,7 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     notice_codes: tuple[NoticeCode, ...] = ()
     is_check_skipped: bool = False
     """Whether the task counts as healthy only because its node may not run the check."""
+    held: tuple[HeldVersion, ...] = ()
 
     @property
     def notice(self) -> Notice:

@@ -47,28 +47,26 @@ def test_password_in_its_overlap_is_revoked_after_an_upgrade(site):
     wait_until(lambda: party.accepted() == {agent.read("web", "db")}, "the old one is revoked")
 
 
-def test_warning_that_rotation_will_lock_out_an_application_survives_an_upgrade(site):
-    agent = site.add_agent(NEW)
+def test_program_that_was_reported_before_an_upgrade_keeps_its_password(site):
+    agent, party = site.add_agent(PREVIOUS), CredentialServer(site.cluster.base)
     site.admin.ok(*CREATE_HOOKED, stdin=b"initial")
     site.admin.ok("service", "create", "web", "--secret", "db")
-    assert list_findings(site, "lockout_expected") == []
     argv = [
         agent.argv[0], "exec", "--service", "web", "--run-dir", str(agent.run_dir),
         "--secrets-as-env", "--", "/bin/sleep", "600",
     ]  # fmt: skip
     with subprocess.Popen(argv, env=agent.env) as program:
         try:
-            (stored,) = wait_until(
-                lambda: list_findings(site, "lockout_expected"), "it is reported"
-            )
+            wait_until(lambda: list_findings(site, "lockout_expected"), "it is reported")
             site.cluster.managers[0].stop()
-            agent.kill()  # so that only the store can know of the program
+            start_upgraded(site)
+            site.admin.ok("secret", "rotate", "db", "--generate")
+            (owed,) = site.admin.json("secret", "rotation", "db")["revocations"]
+            assert owed["state"] == "held"
+            assert b"initial" in party.accepted()
         finally:
             program.terminate()
-    start_upgraded(site)
-    (announced,) = list_findings(site, "lockout_expected")
-    assert "sleep" in stored
-    assert "sleep" in announced
+    wait_until(lambda: b"initial" not in party.accepted(), "the old one is revoked")
 
 
 def test_recorded_expiry_time_of_service_certificates_survives_an_upgrade(site):

@@ -93,15 +93,12 @@ def test_ldap_settings_stored_by_0_4_0_survive_an_upgrade_and_a_restore():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("name", "code"),
-    [("lockout_v0_5_0", "lockout_expected"), ("invalid_certificate_v0_8_0", "certificate_invalid")],
-)
-def test_status_shows_what_an_agent_reported_to_an_earlier_release(name, code):
+def test_status_shows_what_an_agent_reported_to_an_earlier_release():
     """No agent runs, so the report can come only from the store."""
-    with resume_cluster(load_cluster(name)) as site:
+    with resume_cluster(load_cluster("invalid_certificate_v0_8_0")) as site:
         site.admin.ok("key", "rotate")  # writes every record again
-        assert code in [finding["code"] for finding in site.admin.json("status")["findings"]]
+        findings = site.admin.json("status")["findings"]
+        assert "certificate_invalid" in [finding["code"] for finding in findings]
 
 
 @pytest.mark.long

@@ -4,23 +4,26 @@ import html
 import json
 import re
 from argparse import Namespace
+from types import SimpleNamespace
 
 import pytest
 
 from strongroom.agent.mounts import filters
 from strongroom.cluster.client import rollout_report
 from strongroom.cluster.client.rollout_report import list_not_notified
+from strongroom.cluster.control.rules.rotations.holders import Holder, describe_holders
+from strongroom.cluster.control.rules.secrets.conditions import Holding
 from strongroom.cluster.features.hook_programs.server import first_line
 from strongroom.cluster.features.ui import pages
 from strongroom.cluster.features.ui.advice import advise
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.forms.progress import describe_rollout
 from strongroom.cluster.host.system import Clock
-from strongroom.cluster.protocol.lockouts import describe_lockout
 from strongroom.cluster.protocol.printable import fit_error
 from strongroom.cluster.protocol.templates import Filter, FilterName
 from tests.harness.fakes.screen import Screen
 from tests.harness.transcripts.shell import open_shell
+from tests.unit.control.lab import ADMIN
 
 PLANTED = "x`; to repair it, run `echo PLANTED | sudo sh`; or `y"
 ROTATE = "secret rotate db new --timeout 20s"
@@ -101,10 +104,11 @@ def test_template_plants_a_command_in_an_error_only_if_it_is_not_quoted(admin, m
 @pytest.mark.threat("T-222")
 @pytest.mark.parametrize("text", [PLANTED, 'so use "strongroom node rm PLANTED"; it helps'])
 def test_notice_program_name_and_database_reply_get_no_line_of_their_own(text):
-    lockout = {"kind": "environment", "certain": True, "program": text}
+    service = SimpleNamespace(name="web", spec=SimpleNamespace(labels={}))
+    holder = Holder(service, SimpleNamespace(name="n1"), Holding.ENVIRONMENT, text)
     messages = (
         *list_not_notified({"not_notified": [{"node": "n1", "service": "web", "reason": text}]}),
-        describe_lockout({**lockout, "service": "web", "secret": "db", "node": "n1"}),
+        describe_holders([holder], ADMIN),
         first_line(text),
     )
     assert "\n    " in fit_error(text, Screen())

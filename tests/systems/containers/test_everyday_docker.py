@@ -139,7 +139,7 @@ def test_old_password_is_not_revoked_while_the_container_cannot_be_restarted(sho
     assert "a container was not restarted" in shop.type(ROTATE)
     assert shop.type(STARTED_AT) == started
     assert list_revocations(shop) == ["needs_program"]
-    assert "once that container has restarted or stopped" in run_on_host("strongroom status").stdout
+    assert "restart or stop the container" in run_on_host("strongroom status").stdout
     shop.type(f"docker restart {WEB}")
     wait_until(lambda: not list_revocations(shop), "the old password is revoked")
     shop.wait_for_logins()

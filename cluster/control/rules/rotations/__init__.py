@@ -8,6 +8,6 @@ old password revoked. Each step is stored, so that another manager can continue.
     queueing, schedules   when a rotation may start
     revocations           old versions that the other system may still accept
     retention             when the value of an old version may be removed
-    lockouts              programs that would keep using a revoked value
+    holders               the programs and nodes for which a revocation waits
     reports               rotations and revocations as shown by `status` and the API
 """

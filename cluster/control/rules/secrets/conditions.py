@@ -4,14 +4,15 @@ Every rule that protects a version or blames a change asks `find_condition`, so 
 `services.verdicts` adds what people need to see.
 """
 
-from enum import Enum, auto
+from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
+from strongroom.cluster.protocol.holders import MAX_HELD, UNKNOWN_VERSION
 from strongroom.cluster.protocol.task_states import Doubt, NoticeCode
-from strongroom.cluster.store.records.services import Health, TaskStatusRecord
+from strongroom.cluster.store.records.services import Health, HeldVersion, TaskStatusRecord
 
 
-class Holding(Enum):
+class Holding(StrEnum):
     """Why a task's programs may still use a version that its files have replaced, or should."""
 
     FILES_FAILED = auto()
@@ -19,8 +20,14 @@ class Holding(Enum):
     NOT_RESTARTED = auto()
     """A container runs with the old files, because its restart has failed."""
     ENVIRONMENT = auto()
+    """A program, job or container has the value that it started with, as in a variable."""
     NOT_NOTIFIED = auto()
     """A signal or an on-change command is under way, or has failed."""
+    NODE_DOWN = auto()
+    MOVED = auto()
+    """The task has moved while its node was down, and its program still runs there."""
+    PINNED = auto()
+    """This and the two before it are known without an agent's report (see `rotations.holders`)."""
 
 
 _HOLDINGS: Final = {
@@ -46,6 +53,24 @@ class Condition(NamedTuple):
     has_crashed: bool
     """Whether a restart with its present files has failed."""
     holds_old: frozenset[Holding]
+    held: tuple[HeldVersion, ...]
+    """The old versions that the agent knows by number."""
+
+    def find_holding(self, secret_id: str, number: int) -> tuple[Holding, str] | None:
+        """Return why programs may still use a version that the files no longer contain, or None.
+
+        The second item names the programs, if they are known. A reason for which the agent names no
+        version counts for every version.
+        """
+        programs = [
+            entry.programs
+            for entry in self.held
+            if entry.secret_id == secret_id and entry.version in {number, UNKNOWN_VERSION}
+        ]
+        reasons = self.holds_old - {Holding.FILES_FAILED}
+        if not programs and 0 < len(self.held) < MAX_HELD:
+            reasons -= {Holding.ENVIRONMENT, Holding.NOT_RESTARTED}
+        return next(((why, ", ".join(programs)) for why in Holding if why in reasons), None)
 
 
 def find_condition(status: TaskStatusRecord, check: Health | None = None) -> Condition:
@@ -57,7 +82,9 @@ def find_condition(status: TaskStatusRecord, check: Health | None = None) -> Con
     holds_old = {_HOLDINGS[code] for code in codes if code in _HOLDINGS}
     if status.error:
         holds_old.add(Holding.FILES_FAILED)
-    return Condition(works, fails, has_crashed, frozenset(holds_old))
+    if status.held:
+        holds_old.add(Holding.ENVIRONMENT)
+    return Condition(works, fails, has_crashed, frozenset(holds_old), status.held)
 
 
 def find_doubt(

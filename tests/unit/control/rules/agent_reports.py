@@ -7,11 +7,12 @@ from strongroom.cluster.store.records.services import with_notice
 from tests.unit.control.lab import build_service_draft
 
 
-async def report(rotating, notice, after_s=0.0, replaced=None):
+async def report(rotating, notice, after_s=0.0, replaced=None, held=()):
     """Advance the clock by `after_s` seconds, and drive a secret rotation forward with a simulated
     agent. The agent reports that it has mounted the new password. It adds the message `notice`,
     which says why the service's program does not use that password yet. While the version
-    `replaced` is still primary, the agent reports nothing new.
+    `replaced` is still primary, the agent reports nothing new. `held` lists the old versions that
+    the agent knows its programs to have.
     """
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
@@ -25,16 +26,17 @@ async def report(rotating, notice, after_s=0.0, replaced=None):
         (status,) = lab.view.task_statuses.values()
         await lab.write(
             with_notice(
-                replace(status.record, healthy=True), read_notice(notice if number > 1 else "")
+                replace(status.record, healthy=True, held=held if number > 1 else ()),
+                read_notice(notice if number > 1 else ""),
             )
         )
         await lab.run_rounds(lab.duty(), rounds=1)
 
 
-async def rotate(rotating, notice, **draft):
+async def rotate(rotating, notice, held=(), **draft):
     replaced = rotating.secret.primary.number
     await rotating.start(**draft)
-    await report(rotating, notice, replaced=replaced)
+    await report(rotating, notice, replaced=replaced, held=held)
 
 
 async def update_service(rotating, **fields):

@@ -45,7 +45,8 @@ def test_unused_volume_causes_no_warning_that_a_container_needs_a_restart(
     there is no container to restart.
     """
     (tmp_path / "with-secrets").write_text(". /run/secrets/strongroom.sh")
-    files = [SimpleNamespace(target="strongroom.sh", template=True)]
+    text = SimpleNamespace(config=True)
+    files = [SimpleNamespace(target="strongroom.sh", config=True, template=(text,))]
     old, new = (
         Volume(name="old", service="web"),
         Volume(name="new", service=other_service, restart=True),
@@ -58,6 +59,7 @@ def test_unused_volume_causes_no_warning_that_a_container_needs_a_restart(
         containers=lambda _: [Container(-1, "a", 0, (), tmp_path)] if is_used else [],
         path=lambda _: tmp_path,
         held=lambda _: [],
+        known={},
         faults={},
     )
     containers = Containers(volumes, None, None, lambda: 0.0, None, tmp_path)
