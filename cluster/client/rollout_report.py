@@ -3,6 +3,7 @@
 from typing import Final
 
 from strongroom.cluster.protocol.api.rollouts import DoubtedTask, Rollout, RolloutProgress
+from strongroom.cluster.protocol.api.usage import LeakWarnings
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.printable import quote_as_text
@@ -179,12 +180,25 @@ def is_way_back_safe(progress: RolloutProgress) -> bool:
 
 
 def describe_exposed_before(progress: RolloutProgress) -> str:
-    """Return a warning if rolling back would restore a version known to a thief, or ""."""
+    """Return why a rollout cannot be rolled back to a version known to a thief, or ""."""
     if not progress.get("before_exposed"):
         return ""
     return (
-        f"a rollback makes version {progress.get('before')} primary again, whose value an evicted "
-        f"node or a former manager had; secret {progress['name']} must then be rotated again"
+        f"it cannot be rolled back, because an evicted node or a former manager had the value of "
+        f"version {progress.get('before')}"
+    )
+
+
+def describe_leaked_pins(name: str, response: LeakWarnings) -> str:
+    """Return which services still pin a version of secret `name` after an urgent rotation."""
+    services = [f"service {service}" for service in response.get("pinned_by", ())]
+    if others := response.get("pinned_by_others"):
+        services.append(f"{others} of other teams' services")
+    if not services:
+        return ""
+    return (
+        f"a leaked version of secret {name} is still pinned by {', '.join(_shortened(services))}; "
+        "remove each pin, see docs/how-to/rotate.md#after-a-leak"
     )
 
 

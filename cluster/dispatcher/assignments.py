@@ -327,7 +327,10 @@ def _find_previous_version(secret: VersionedRecord, number: VersionNumber) -> Ve
     """Return the version that was primary before version `number`, if it is still active."""
     version = next(v for v in secret.versions if v.number == number)
     before = secret.before(version)
-    return before.number if before is not None and before.state is VersionState.ACTIVE else None
+    # Another service's pin can keep a leaked version active.
+    if before is None or before.state is not VersionState.ACTIVE or before.leaked:
+        return None
+    return before.number
 
 
 def _build_file(

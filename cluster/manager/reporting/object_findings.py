@@ -10,7 +10,7 @@ thousands. The rest are counted, so that the cluster never looks healthier than 
 Each public function covers one type of problem, and `reporting.status` calls them all.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from typing import Final
 
@@ -29,8 +29,7 @@ from strongroom.cluster.control.rules.rotations.schedules import (
     is_due_soon_after,
     is_rotated_by_hand,
 )
-from strongroom.cluster.control.rules.secrets.ownership import is_exposed
-from strongroom.cluster.control.rules.secrets.versions import pinned_by
+from strongroom.cluster.control.rules.secrets import leaks
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.manager.reporting import undo_advice
@@ -43,7 +42,7 @@ from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
 from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState, NodeStatusRecord
-from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
+from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, task_id
 from strongroom.cluster.store.view import View
 
@@ -190,39 +189,55 @@ def _list_exposed(view: View, principal: Principal) -> tuple[list[SecretRecord],
 
 
 def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield status findings for services that are pinned to a revoked secret version."""
-    pins = list(_find_revoked_pins(view))
-    visible = sorted(
-        (service.name, secret, number)
-        for service, secret, number in pins
-        if in_reach(principal, service.spec.labels)
-    )
-    named = visible[:MAX_NAMED]
-    for name, secret, number in named:
-        yield findings.unhealthy(
-            Code.PINNED_VERSION_REVOKED,
-            f"service {name} pins version {number} of secret {secret}, which was revoked",
-            findings.about("service", name),
-            step=f"update the service without that pin, see `strongroom service inspect {name}`",
+    """Yield status findings for services that pin a revoked or leaked version of a secret."""
+    for code, fault, has_fault in _PIN_FAULTS:
+        pins = list(_find_pins(view, has_fault))
+        visible = sorted(
+            (service.name, secret, number)
+            for service, secret, number in pins
+            if in_reach(principal, service.spec.labels)
         )
-    counts = len(pins), len(visible), len(named)
-    yield from _count_rest(
-        Code.PINNED_VERSION_REVOKED, "pins of versions that were revoked", counts, "service"
-    )
+        named = visible[:MAX_NAMED]
+        for name, secret, number in named:
+            see = f"see `strongroom service inspect {name}`"
+            yield findings.unhealthy(
+                code,
+                f"service {name} pins version {number} of secret {secret}, which {fault}",
+                findings.about("service", name),
+                step=f"update the service without that pin, {see}",
+            )
+        counts = len(pins), len(visible), len(named)
+        yield from _count_rest(code, f"pins of a version that {fault}", counts, "service")
 
 
-def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
-    """Find services that pin an active version which the third party no longer accepts.
+def _is_revoked(version: SecretVersion) -> bool:
+    return version.revoked is not None
+
+
+def _is_only_leaked(version: SecretVersion) -> bool:
+    # An exposed version has its own finding.
+    return version.leaked and version.revoked is None and version.exposed_at is None
+
+
+_PIN_FAULTS: Final = (
+    (Code.PINNED_VERSION_REVOKED, "was revoked", _is_revoked),
+    (Code.PINNED_VERSION_LEAKED, "counts as leaked after an urgent rotation", _is_only_leaked),
+)
+
+
+def _find_pins(
+    view: View, has_fault: Callable[[SecretVersion], bool]
+) -> Iterator[tuple[ServiceRecord, str, int]]:
+    """Find services that pin an active version for which `has_fault` is true.
 
     Yields `(service, secret name, version number)`. A revoked primary version is reported
     elsewhere.
     """
     for secret in (stored.record for stored in view.secrets_with_deadlines()):
         active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
-        if revoked := {version.number for version in active if version.revoked is not None}:
-            for service in view.services.intact(view.service_ids_with_secret(secret.id)):
-                for number in pinned_by(secret.id, [service.record.spec]) & revoked:
-                    yield service.record, secret.name, number
+        numbers = {version.number for version in active if has_fault(version)}
+        for service, number in leaks.find_pins(view, secret, numbers):
+            yield service, secret.name, number
 
 
 def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
@@ -318,15 +333,9 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
     if is_innocent or not can_go_back(rollout) or rollouts.is_before_revoked(view, rollout):
         return [resume]
     undo = findings.fix("If the change is wrong, undo it", "rollout", "rollback", rollout.id)
-    secret = view.secrets.get(rollout.secret_id or "")
-    if secret is not None and is_exposed(secret.record, rollout.before_version):
-        undo["when"] = (
-            f"Only as a last resort, go back to version {rollout.before_version}, whose "
-            "value an evicted node or a former manager had"
-        )
-    elif outcomes.is_before_unfit(view, rollout):
+    if outcomes.is_before_unfit(view, rollout):
         return [resume]
-    elif undo_advice.would_hide_failure(view, rollout):
+    if undo_advice.would_hide_failure(view, rollout):
         undo["when"] = "Only if the new health check or notification is itself wrong, remove it"
     elif outcomes.list_failed_services(rollout):
         return [undo, resume]

@@ -63,6 +63,8 @@ class Service(SignedBy):
 
     Otherwise, and in responses that list several services, the field is absent.
     """
+    rollback_refused: NotRequired[bool]
+    """True if the previous spec pins a leaked or revoked version; otherwise absent, as in lists."""
 
 
 class ServiceList(Page):
@@ -82,6 +84,8 @@ class ServiceChanged(Written):
     unchanged: NotRequired[bool]
     kept_spec_number: NotRequired[int]
     """The spec that a rollback would restore, if that is not the spec that was just replaced."""
+    rollback_refused: NotRequired[bool]
+    """True if the previous spec pins a leaked or revoked version; otherwise absent."""
 
 
 class ServiceRemoved(Written):

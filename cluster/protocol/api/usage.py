@@ -24,6 +24,20 @@ class Usage(TypedDict):
     """
 
 
+class LeakWarnings(TypedDict):
+    """Response fields of a rotation that replaces a leaked value."""
+
+    replaces_leaked: NotRequired[bool]
+    """True if the old value counts as leaked, so a plain rollback is refused; otherwise absent."""
+    pinned_by: NotRequired[list[str]]
+    """The services that still get a leaked version after this urgent rotation, because of a pin.
+
+    Absent if the rotation is routine, or if no service has such a pin.
+    """
+    pinned_by_others: NotRequired[int]
+    """The number of services omitted from `pinned_by` because the caller may not see them."""
+
+
 def is_in_use(usage: Usage) -> bool:
     """Return whether any service needs the secret or config other than for a rollback."""
     referring = len(usage.get("used_by", ())) + usage.get("used_by_others", 0)

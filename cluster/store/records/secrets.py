@@ -117,6 +117,15 @@ class ValueMark(msgspec.Struct, frozen=True):
         return f"ValueMark(mismatches={self.mismatches})"
 
 
+class LeakedDigest(msgspec.Struct, frozen=True):
+    """The keyed digest of a leaked value (`Keyring.value_digest`). The API never returns it."""
+
+    digest: bytes
+
+    def __repr__(self) -> str:
+        return "LeakedDigest()"
+
+
 class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata of one version of a secret. The value is stored separately."""
 
@@ -170,6 +179,10 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     has_failed: bool = False
     """Whether a program was failing with this version when it was last replaced."""
+    leaked: bool = False
+    """Whether an urgent rotation followed this version. Nothing clears the mark."""
+    leaked_digest: LeakedDigest | None = None
+    """Recognises a leaked value if it is stored again, even after this version is destroyed."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.conversions import (
+    leaked_versions,
     old_retention,
     parked_rights,
     rollout_targets,
@@ -40,4 +41,5 @@ CONVERSIONS: Final = (
     Conversion("the notices of tasks are converted", task_notices.find_changes),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
     Conversion("secrets that kept one earlier value keep ten", old_retention.find_changes),
+    Conversion("versions before an urgent rotation are marked", leaked_versions.find_changes),
 )

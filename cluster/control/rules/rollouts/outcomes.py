@@ -171,7 +171,7 @@ def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
     """Return whether undoing a change would bring back a value that was dropped for good reason.
 
     For a rotation, that is a version that failed, may have leaked or was rolled back. For an
-    update, it is a spec that failed, or an exposed, revoked or retired version that the service no
+    update, it is a spec that failed, or a leaked, revoked or retired version that the service no
     longer has.
     """
     if secret := view.secrets.get_intact(rollout.secret_id or ""):
@@ -179,7 +179,7 @@ def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
         if old is None or old is secret.record.primary:
             return False
         is_dropped = old.has_failed or old.number > (rollout.version or 0)
-        return is_dropped or versions.may_have_leaked(secret.record, old)
+        return is_dropped or versions.has_leaked(old)
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None or (before := stored.record.previous_spec) is None:
         return False
@@ -199,9 +199,9 @@ def _is_unfit(view: View, file: SecretReference) -> bool:
     if (stored := view.secrets.get_intact(file.secret_id)) is None:
         return False
     version = versions.find(stored.record, file.version or stored.record.primary.number)
-    if version is None or version.exposed_at is not None or version.revoked is not None:
+    if version is None or versions.has_leaked(version) or version.revoked is not None:
         return True
-    return version.state is VersionState.RETIRED or versions.had_no_overlap(stored.record, version)
+    return version.state is VersionState.RETIRED
 
 
 def describe_unrevoked(view: View, rollout: RolloutRecord) -> tuple[str, str] | None:
@@ -210,7 +210,7 @@ def describe_unrevoked(view: View, rollout: RolloutRecord) -> tuple[str, str] | 
     if secret is None or rollout.policy is None or rollout.state is not RolloutState.PAUSED:
         return None
     old = versions.find(secret.record, rollout.before_version or 0)
-    if old is None or old.revoked or not versions.may_have_leaked(secret.record, old):
+    if old is None or old.revoked or not versions.has_leaked(old):
         return None
     if not hook_of(secret.record):
         return "a leaked value still works", "revoke it in the system that checks it"

@@ -5,9 +5,11 @@ still current in the store. So the transaction that begins a rollback makes the 
 spec current again. The module `progress` then tracks its delivery to the tasks.
 
 The failed version is retired, so it is never delivered again automatically. Its value is not
-destroyed, so an operator can still make it primary. An automatic rollback never returns to an
-exposed or revoked version; only an operator can do that.
+destroyed, so an operator can still make it primary. No rollout returns to a leaked or revoked
+version (`secrets.leaks`).
 """
+
+from typing import Final
 
 import msgspec
 
@@ -15,20 +17,23 @@ from strongroom.cluster.control.rules.rollouts import progress, rollouts
 from strongroom.cluster.control.rules.rotations.retention import retire_unneeded, value_removals
 from strongroom.cluster.control.rules.rotations.revocations import with_primary_replaced
 from strongroom.cluster.control.rules.rotations.schedules import with_overdue_postponed
-from strongroom.cluster.control.rules.secrets import last_good
+from strongroom.cluster.control.rules.secrets import last_good, leaks
 from strongroom.cluster.control.rules.secrets.ownership import is_exposed
-from strongroom.cluster.control.rules.secrets.versions import made_primary, rollback_target
+from strongroom.cluster.control.rules.secrets.versions import find, made_primary, rollback_target
 from strongroom.cluster.control.rules.services.specs import check_usable
 from strongroom.cluster.control.rules.services.user_ids import restored_spec
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import deliveries
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import (
     ServiceSpec,
     SpecResult,
 )
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
+
+_EXPOSED: Final = "that would return to a version that an evicted node had"
 
 
 def begin(
@@ -47,21 +52,33 @@ def begin(
     rollout = stored.record
     if not progress.can_go_back(rollout):
         raise Conflict(progress.NOTHING_BEFORE)
-    if not request_id and _restores_exposed(view, rollout):
-        raise Conflict("that would return to a version that an evicted node had")
-    if not request_id and rollouts.is_before_revoked(view, rollout):
-        raise Conflict("that would return to a version that was revoked")
+    if secret := view.secrets.get(rollout.secret_id or ""):
+        _check_before_version(secret.record, rollout, is_automatic=not request_id)
+    elif not request_id and _restores_exposed(view, rollout):
+        raise Conflict(_EXPOSED)
     after = progress.begin_rollback(rollout, reason, now_s)
     if rollout.what is deliveries.RolloutKind.ROTATE:
         return [Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]
     return _restore_spec(view, stored, after, now_s, request_id)
 
 
+def _check_before_version(
+    secret: SecretRecord, rollout: deliveries.RolloutRecord, *, is_automatic: bool
+) -> None:
+    """Raise Conflict if rolling back a rotation would return to a leaked or revoked version."""
+    if (before := find(secret, rollout.before_version or 0)) is None:
+        return
+    # These texts are stored as the reason of the pause, so they name no command.
+    if is_automatic and before.exposed_at is not None:
+        raise Conflict(_EXPOSED)
+    if is_automatic and (before.revoked is not None or before.leaked):
+        fault = "was revoked" if before.revoked is not None else "has leaked"
+        raise Conflict(f"that would return to a version that {fault}")
+    leaks.check_rollback(secret, before, is_named=False)
+
+
 def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether rolling back `rollout` would put an exposed secret version back in use."""
-    if rollout.what is deliveries.RolloutKind.ROTATE:
-        secret = view.secrets.get(rollout.secret_id or "")
-        return secret is not None and is_exposed(secret.record, rollout.before_version)
+    """Return whether rolling back a service's update would put an exposed version back in use."""
     service = view.services.get(rollout.service_id or "")
     if service is None:
         return False
@@ -141,6 +158,7 @@ def _restore_spec(
         raise Conflict("the change gave the service other labels too; update it instead")
     # Labels are rights: a failed change must not give back what an admin took away.
     spec = msgspec.structs.replace(restored_spec(present, former), labels=present.labels)
+    leaks.check_new_pins(view, present, spec)
     for reference in spec.references:
         secret = view.source(reference.secret_id)
         check_usable(reference, secret.record if secret is not None else None)

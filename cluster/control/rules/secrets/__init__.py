@@ -10,6 +10,7 @@ moment. Each value is a numbered version, and a replaced version stays valid for
     conditions      whether a task works, fails, or holds an old version
     version_uptake  whether a task has switched to a version
     last_good       the last version that worked, which outlasts the failures of newer ones
+    leaks           why no rollback or pin brings a leaked or revoked version back
     ownership       whose services have a say in the rotation of a shared secret
     value_marks     how a repeated import recognises an unchanged value without reading it
 """

@@ -143,6 +143,8 @@ class Outcome:
     service: str = ""
     warnings: Sequence[str] = ()
     notes: Sequence[str] = ()
+    failure: str = ""
+    """What the change has left wrong, although it was made."""
     rollout: str | None = None
     reached: str = "arrived on"
     """The opening words of the progress message, as in "arrived on 2 of 3 nodes"."""

@@ -27,7 +27,7 @@ class Line(NamedTuple):
 
 def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
     """Fetch the progress of a submitted change, as template variables for forms/done.html."""
-    lines: list[Line] = []
+    lines = [Line("bad", outcome.failure)] if outcome.failure else []
     shown: dict[str, object] = {"lines": lines}
     rollout_id = outcome.rollout
     if outcome.service:
