@@ -43,7 +43,15 @@ from tests.search.stories.recovery_actions import (
     restore,
 )
 from tests.search.stories.stage import PROGRAM_HOOK
-from tests.search.stories.story import DENIED, STILL_WAITING, Story, expect, require
+from tests.search.stories.story import (
+    DENIED,
+    INCOMPLETE,
+    REFUSED,
+    STILL_WAITING,
+    Story,
+    expect,
+    require,
+)
 from tests.search.stories.team_actions import (
     borrow_label,
     toggle_confinement,
@@ -83,21 +91,24 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     is_urgent, is_down = overlap == "0s", model.is_hook_down(modelled)
     is_behind_overlap = story.seen.secrets[secret].step == "retire"
     is_behind_overlap &= modelled.overlap_must_run(model.now)
+    codes = _list_success_codes(model, modelled, is_urgent=is_urgent)
     if is_down:
-        story.run(f"{line} --detach", by=operator)
+        story.run(f"{line} --detach", 0, *codes, by=operator)
         modelled.failing |= not modelled.overlap_may_run(model.now)
         done = None
     elif modelled.overlap_may_run(model.now) and not is_urgent:
-        done = story.run(f"{line} --timeout 0s", 0, STILL_WAITING, by=operator)
+        done = story.run(f"{line} --timeout 0s", *codes, STILL_WAITING, by=operator)
     else:
-        done = story.run_and_wait(line, by=operator)
+        done = story.run_and_wait(line, *codes, by=operator)
     modelled.requests.append(SECONDS[overlap])
+    modelled.is_urgent |= is_urgent
     if is_urgent or modelled.value in modelled.exposed:
         modelled.cut_overlaps(model.now, certainly=is_urgent and not is_down)
+        modelled.note_leak(certainly=False)
     if done is None:
         return
     modelled.queued = True
-    if done.code == 0:
+    if done.code in codes:
         _expect_replaced(story, modelled)
     elif is_behind_overlap and not is_urgent and modelled.value not in modelled.exposed:
         output = done.stdout + done.stderr
@@ -108,7 +119,8 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     """Run `secret rotate` with a value that the operator supplies on stdin.
 
     If `value` is "new", the value was never used before. "current", "earlier" and "first" repeat a
-    value from the secret's history.
+    value from the secret's history. The current value must add no version, and a leaked one must be
+    refused. With a hook, every value must be refused without `--already-set`.
 
     `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
     team). If the secret has a rotation hook, `by` is ignored and the admin runs the command.
@@ -125,19 +137,41 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     if _is_denied(story, line, operator, modelled, stdin=typed):
         return
     if modelled.hook:
-        story.stage.change_redis_user(secret, f">{typed}")
-    done = story.run_and_wait(f"{line} --format json", 0, 1, by=operator, stdin=typed)
-    expect(done.code != 1 or _is_overtaken(modelled, done.stderr), "exit-1", done.stderr)
-    if typed != modelled.value and done.code == 0:
+        if typed != modelled.value:
+            _expect_refused(story, line, "hook-skipped", operator, typed)
+        line += " --already-set"
+    if modelled.must_refuse(typed, story.seen.secrets[secret].destroyed):
+        _expect_refused(story, line, "leaked-value-returns", operator, typed)
+        return
+    if modelled.hook:
+        _accept_password(story, modelled, typed)
+    _store_typed(story, modelled, line, operator, typed, overlap)
+
+
+def _store_typed(
+    story: Story, modelled: Secret, line: str, operator: str, typed: str, overlap: str
+) -> None:
+    is_urgent, is_current = overlap == "0s", typed == modelled.value
+    codes = _list_success_codes(story.model, modelled, is_urgent=is_urgent, is_repeated=is_current)
+    done = story.run_and_wait(f"{line} --format json", *codes, REFUSED, by=operator, stdin=typed)
+    if done.code == REFUSED and not _is_overtaken(modelled, done.stderr):
+        expect(modelled.may_refuse(typed), "exit-1", done.stderr)
+        return
+    if not is_current and done.code in codes:
         _expect_replaced(story, modelled)
-    if typed in modelled.marked:
-        expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
     number = json.loads(done.stdout)["version"]
-    modelled.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
+    if is_current:
+        expect(number == modelled.primary, "same-value-stored", f"it became version {number}")
+        if is_urgent:
+            modelled.cut_overlaps(time.time(), certainly=True)
+    else:
+        modelled.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
+    if is_urgent:
+        modelled.note_leak(certainly=not is_current)
 
 
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
-    """Run `secret rollback`, which must succeed unless the old value was destroyed.
+    """Run `secret rollback`, which must succeed unless the old value was destroyed or revoked.
 
     `back` says how many versions to go back.
 
@@ -158,15 +192,18 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
     if number in story.seen.secrets[secret].destroyed:
         story.run(line, 1, by=operator)
         return
-    if modelled.hook and value not in story.seen.logins[secret]:
-        story.stage.change_redis_user(secret, f">{value}")
-        modelled.revoked.discard(value)
-        modelled.add_unmanaged(value)
+    version = modelled.versions[number]
+    if version.is_revoked:
+        _expect_refused(story, line, "revoked-value-returns", operator)
+        return
+    if modelled.hook:
+        _accept_password(story, modelled, value)
     done = story.run_and_wait(line, 0, 1, by=operator)
     if done.code == 1 and not _is_overtaken(modelled, done.stderr):
         # A value beyond `keep` is destroyed a moment after its version retires.
         destroyed = story.stage.observe(story.model).secrets[secret].destroyed
-        expect(number in destroyed, "exit-1", done.stderr)
+        may_be_revoked = modelled.hook and version.valid_until <= time.time()
+        expect(number in destroyed or may_be_revoked, "exit-1", done.stderr)
         return
     if value != modelled.value and done.code == 0:
         _expect_replaced(story, modelled, value)
@@ -215,7 +252,10 @@ def prune(story: Story, secret: str, by: str) -> None:
     (result,) = json.loads(story.run(line, by=operator).stdout)
     destroyed = story.stage.observe(story.model).secrets[secret].destroyed
     expect(destroyed >= {*result["destroyed"]}, "false-success", f"prune printed {result}")
-    needed = {modelled.primary, *story.model.pins(modelled, previous_too=True)}
+    needed = {modelled.primary, *story.model.pins(modelled, previous_too=False)}
+    # No rollback of settings returns to a leaked version.
+    pins = story.model.pins(modelled, previous_too=True)
+    needed |= {pin for pin in pins if not modelled.may_refuse(modelled.versions[pin].value)}
     expect(not destroyed & needed, "needed-value-destroyed", f"prune printed {result}")
 
 
@@ -240,6 +280,33 @@ def _require_delivered(story: Story, secret: Secret) -> None:
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
+
+
+def _list_success_codes(
+    model: Model, secret: Secret, *, is_urgent: bool, is_repeated: bool = False
+) -> tuple[int, ...]:
+    """Return the exit codes of a rotation that has worked. A pin keeps a leaked value in use."""
+    if not model.pins(secret, previous_too=False):
+        return (0,)
+    if is_urgent and not is_repeated:
+        return (INCOMPLETE,)
+    may_be_urgent = is_urgent or secret.may_refuse(secret.value) or 0 in secret.requests
+    return (0, INCOMPLETE) if may_be_urgent else (0,)
+
+
+def _expect_refused(story: Story, line: str, kind: str, operator: str, stdin: str = "") -> None:
+    """Check that a command fails. The next comparison with the model shows that it did nothing."""
+    codes = (0, REFUSED, STILL_WAITING, INCOMPLETE)
+    done = story.run_and_wait(line, *codes, by=operator, stdin=stdin)
+    expect(done.code == REFUSED, kind, f"exit code {done.code}, expected a refusal")
+
+
+def _accept_password(story: Story, secret: Secret, password: str) -> None:
+    """Make Redis accept a password that the operator is about to deliver without the hook."""
+    if password not in story.seen.logins[secret.name]:
+        story.stage.change_redis_user(secret.name, f">{password}")
+        secret.revoked.discard(password)
+        secret.add_unmanaged(password)
 
 
 def _is_overtaken(secret: Secret, output: str) -> bool:
@@ -326,8 +393,12 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     ):
         story.run(line, DENIED, 1, by=operator)  # 1: "there is no secret you may use"
         return
-    story.run_and_wait(line, by=operator)
+    done = story.run_and_wait(f"{line} --format json", by=operator)
     previous = existing.references if existing else {}
+    if json.loads(done.stdout).get("kept_spec_number"):
+        detail = f"{name} had its files, and cannot be rolled back to them"
+        expect(not model.nodes_of(existing), "good-settings-lost", detail)
+        previous = existing.previous_references
     model.services[name] = Service(team, (node,), {secret: number}, previous)
     content = story.stage.read_files().get((node, name, secret))
     expected = modelled.versions[number or modelled.primary].value
@@ -357,7 +428,7 @@ def toggle_unhealthy_service(story: Story) -> None:
 
 
 def evict(story: Story, node: str) -> None:
-    """Run `node evict --rotate`, and check that it rotated the secrets that `node` had.
+    """Run `node evict`, and check that it rotated the secrets that `node` had.
 
     If the command succeeds, values stolen from the node must no longer work. The exceptions are
     secrets that the command's output lists as "must be rotated".
@@ -368,7 +439,7 @@ def evict(story: Story, node: str) -> None:
     for secret in model.secrets.values():
         _require_delivered(story, secret)
     story.stage.stolen[node] = Credential.load_from_node(story.stage.base / node / "data")
-    line = f"node evict {node} --rotate --format json"
+    line = f"node evict {node} --format json"
     if model.redis_runs:
         done = story.run_and_wait(line)
     else:
@@ -581,7 +652,7 @@ ACTIONS: Final = {
         Action(roll_back, 5, _SECRET | {"back": ("1", "1", "2")} | _BY),
         Action(give_up, 14, _SECRET, fits_absence=False),
         Action(set_overlap, 2, _SECRET | {"overlap": ("1h", "0s", "2h")}),
-        Action(set_keep, 2, _SECRET | {"keep": ("0", "0", "3")}),
+        Action(set_keep, 2, _SECRET | {"keep": ("0", "1", "3")}),
         Action(prune, 3, _SECRET | _BY),
         Action(add_waiting_secrets, 1, {"count": ("2", "9")}),
         Action(pin, 6, _SECRET | _VERSION | _TEAM | {"by": ("admin", "member")}),

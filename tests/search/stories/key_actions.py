@@ -5,7 +5,7 @@ backup is needed.
 """
 
 import json
-from typing import Final
+from typing import Any, Final
 
 from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import wait_until
@@ -18,23 +18,26 @@ ROTATION_S: Final = 40.0
 
 
 def rotate_unlock_key(story: Story) -> None:
-    """Run `key unlock rotate`, and check that the old unlock key is refused.
+    """Run `key unlock rotate`, and check that the old unlock key and root key are given up.
 
     The next restart of a manager uses the new unlock key.
     """
     keys, file = story.model.keys, f"unlock-{story.next_number()}.key"
     name = story.stage.call("GET", "/v1/unlock-keys")["unlock_keys"][0]["name"]
+    root_key = _read_root_key(story)
     story.run(f"key unlock rotate {name} --output {file}")
     story.run(f"key unlock verify --unlock-key-file {keys.unlock}", 1)
     keys.removed["unlock"], keys.unlock = keys.unlock, file
-    _make_backup_due(story)
+    _wait_for_root_key(story, root_key)
 
 
 def toggle_recovery_key(story: Story) -> None:
     keys = story.model.keys
     if keys.recovery:
+        root_key = _read_root_key(story)
         story.run(f"backup key rm {keys.recovery_id}")
         keys.removed["recovery"], keys.recovery = keys.recovery, None
+        _wait_for_root_key(story, root_key)
     else:
         keys.recovery = f"recovery-{story.next_number()}.key"
         done = story.run(f"backup key create --output {keys.recovery} --format json")
@@ -45,10 +48,24 @@ def rotate_store_key(story: Story, key: str) -> None:
     """Rotate the key that encrypts the records, and also the root key if `key` is "root"."""
     if key == "record":
         story.run("key rotate")
+        _make_backup_due(story)
     else:
+        root_key = _read_root_key(story)
         story.run("key rotate --root --again --detach")
-        wait_until(lambda: story.stage.call("GET", "/v1/keys/root")["step"] is None, "a root key")
-        story.increment_base = None
+        _wait_for_root_key(story, root_key)
+
+
+def _read_root_key(story: Story) -> dict[str, Any]:
+    return story.stage.call("GET", "/v1/keys/root")
+
+
+def _wait_for_root_key(story: Story, old: dict[str, Any]) -> None:
+    def is_replaced() -> bool:
+        new = _read_root_key(story)
+        return new["step"] is None and new["replaced_at"] != old["replaced_at"]
+
+    wait_until(is_replaced, "the root key is replaced", story.timeout_s)
+    story.is_root_key_new = True
     _make_backup_due(story)
 
 

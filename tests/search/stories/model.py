@@ -60,6 +60,8 @@ class Version:
     """
     awaits_task: bool = False
     """Whether this replaced version must stay valid until a task has received the new version."""
+    is_revoked: bool = False
+    """Whether the hook was seen to revoke this version's password."""
 
 
 @dataclass
@@ -88,6 +90,8 @@ class Secret:
 
     None stands for the secret's default overlap.
     """
+    is_urgent: bool = False
+    """Whether one of `requests` was made with `--overlap 0s`."""
     queued: bool = False
     """Whether a rotation is queued, and must start when the previous rotation's overlap ends."""
     failing: bool = False
@@ -100,6 +104,10 @@ class Secret:
     This is a subset of `exposed`. It omits values destroyed before the eviction, because the
     managers can no longer recognise them.
     """
+    leaked: set[int] = field(default_factory=set)
+    """The versions from before an urgent rotation that has taken effect."""
+    may_have_leaked: set[int] = field(default_factory=set)
+    """A superset of `leaked`, with the versions from before a rotation that might be urgent."""
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
@@ -133,6 +141,24 @@ class Secret:
             version.value for version in self.versions.values() if version.value
         } | self.unmanaged
 
+    def note_leak(self, *, certainly: bool) -> None:
+        """Record that an urgent rotation has replaced all versions but the primary, or may have."""
+        earlier = self.versions.keys() - {self.primary}
+        self.may_have_leaked |= earlier
+        self.leaked |= earlier if certainly else set()
+
+    def must_refuse(self, value: str, destroyed: frozenset[int]) -> bool:
+        """Return whether storing `value` would return to one that the managers know has leaked.
+
+        They cannot recognise the value of a version in `destroyed`.
+        """
+        stored = self.versions.keys() - destroyed
+        known = self.values_of(self.leaked & stored) | (self.marked & self.values_of(stored))
+        return value != self.value and value in known
+
+    def may_refuse(self, value: str | None) -> bool:
+        return value in self.exposed | self.values_of(self.may_have_leaked)
+
     def overlap_may_run(self, now: float) -> bool:
         """Return whether any old password might still be in its overlap period at `now`.
 
@@ -159,17 +185,19 @@ class Secret:
         """
         left = self.versions[self.primary]
         lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
-        is_exposed = left.value in self.exposed
+        has_leaked = self.may_refuse(left.value)
         left.valid_until = (
-            0.0 if is_exposed else earliest + min(length or 0.0 for length in lengths)
+            0.0 if has_leaked else earliest + min(length or 0.0 for length in lengths)
         )
-        left.awaits_task = not is_exposed and 0 not in overlaps
+        left.awaits_task = not has_leaked and 0 not in overlaps
         # Without an overlap, `previous` holds a version until the next rotation.
         unset = math.inf if self.has_previous_file else 0.0
         left.ends_at = latest + max(unset if length is None else length for length in lengths)
         self.versions[number] = Version(self.versions[number].value)
         self.replaced.append(self.primary)
         self.primary, self.queued, self.failing = number, False, False
+        if has_leaked:
+            self.note_leak(certainly=False)
         return left
 
     def set_by_hand(
@@ -214,6 +242,7 @@ class Service:
     nodes: tuple[str, ...]
     references: dict[str, int | None]
     previous_references: dict[str, int | None] = field(default_factory=dict)
+    """The references to which a rollback returns: the last ones that are known to have worked."""
     with_previous: tuple[str, ...] = ()
     lease_s: float = 0.0
     """How long the service's files stay on a node that reaches no manager; 0 means forever."""
@@ -378,6 +407,30 @@ class Model:
         """Return whether all nodes that would get a new version of `secret` are unreachable."""
         return bool(self.away) and all(place[0] in self.away for place in self.followers(secret))
 
+    def held_away(self, secret: Secret) -> dict[Place, str]:
+        """Return the files of unreachable nodes with a password that the hook has to revoke."""
+        owed = {version.value for version in secret.versions.values() if version.owed}
+        return {
+            place: content
+            for name, fault in self.outages.nodes.items()
+            for place, content in fault.files.items()
+            if place[2] == secret.name and content in owed
+            if not (self.nodes[name].drained or self.nodes[name].evicted)
+        }
+
+    def may_be_held(self, secret: Secret) -> set[str]:
+        """Return the old passwords whose revocation may wait for an unreachable node.
+
+        The managers cannot know whether the node has received what they sent to it last.
+        """
+        missed = {
+            number
+            for node in self.away
+            for name, number in self.nodes[node].missed
+            if name == secret.name and secret.versions[number].owed
+        }
+        return {*self.held_away(secret).values()} | secret.values_of(missed)
+
     def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
         secrets = self.secrets.values()
         rotating = frozenset(
@@ -440,6 +493,9 @@ class Model:
             if secret.hook:
                 _follow_revocations(secret, seen.logins[secret.name])
         model._note_deliveries(seen)
+        assigned = {(node, service, secret.name) for node, service, secret, _ in model.references()}
+        for fault in model.outages.nodes.values():
+            fault.released.update(fault.files.keys() - assigned)
         return model
 
     def _note_deliveries(self, seen: Observation) -> None:
@@ -471,6 +527,8 @@ class Model:
                     secret.cut_overlaps(seen.now, certainly=False)
                 secret.versions[number] = Version(None)
                 secret.replace_primary(number, overlaps, earliest, seen.now).owed = secret.hook
+                if 0 in overlaps:
+                    secret.note_leak(certainly=overlaps == [0] and secret.is_urgent)
         # After a restore no check waits for a rotation, so one may be seen before its version.
         if not (self.recovery and is_due and report.is_busy and report.primary <= newest):
             secret.next_at = report.next_at
@@ -479,6 +537,7 @@ class Model:
         can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):
             secret.requests.clear()
+            secret.is_urgent = False
 
     def _learn_value(self, secret: Secret, seen: Observation) -> None:
         """If the generated primary value of `secret` is unknown, take it from a file in `seen`.
@@ -509,4 +568,5 @@ def note_refused_passwords(model: Model, seen: Observation) -> None:
             secret.revoked |= secret.known_values() - seen.logins[secret.name]
             for version in secret.versions.values():
                 if version.value in secret.revoked and version.ends_at <= seen.now:
+                    version.is_revoked |= version.owed and version.value not in secret.unmanaged
                     version.owed = False

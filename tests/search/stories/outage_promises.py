@@ -23,6 +23,7 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
     yield from _check_managers(model, seen)
     yield from _check_nodes(model, seen)
     yield from _check_passwords(model, seen)
+    yield from _check_holders(model, seen)
     if not (model.outages.managers or model.outages.nodes or model.recovery):
         for finding in seen.findings:
             if re.search(_ALARMS, finding):
@@ -97,6 +98,21 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
             yield Violation("absent-node-ready", f"{what}, and is not reported as down")
         elif name in seen.placed and model.nodes_for_placed() - model.away:
             yield Violation("task-not-moved", f"{what}, and {PLACED} is still placed there")
+
+
+def _check_holders(model: Model, seen: Observation) -> Iterator[Violation]:
+    """Check that no routine rotation revokes a password that an unreachable node still has."""
+    for secret in model.secrets.values():
+        for place, password in model.held_away(secret).items():
+            versions = [old for old in secret.versions.values() if old.value == password]
+            is_routine = all(version.awaits_task for version in versions)
+            has_ended = place in model.outages.nodes[place[0]].released or _get_lease_s(
+                model, place
+            )
+            is_refused = password not in seen.logins[secret.name] | secret.revoked
+            if is_routine and is_refused and not has_ended:
+                detail = f"Redis refuses the password in {'/'.join(place)}, whose node is away"
+                yield Violation("holder-locked-out", detail, is_final=True)
 
 
 def _check_passwords(model: Model, seen: Observation) -> Iterator[Violation]:

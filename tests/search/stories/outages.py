@@ -15,6 +15,8 @@ class Fault:
     since_s: float
     files: Mapping[Place, str] = field(default_factory=dict)
     """The files that the node had when the fault began."""
+    released: set[Place] = field(default_factory=set)
+    """The files whose task has been taken from the node since, for example by `node drain`."""
 
 
 @dataclass

@@ -96,14 +96,14 @@ BUGS: Final = {
             ),
         ),
     ),
-    # Storing the stolen value again clears the mark.
-    "same-value-clears-mark": Bug(
-        "exposure-not-reported",
+    # A secret can be rotated back to a stolen value.
+    "stolen-value-returns": Bug(
+        "leaked-value-returns",
         (
             (
                 "cluster/control/operations/exposed_values.py",
-                "original = next(own, None) or next(recorded, None)",
-                "original = None",
+                "if not _has_lost_version(self.store.view, secret):",
+                "if False:",
             ),
         ),
         first=20,
@@ -135,9 +135,9 @@ BUGS: Final = {
         "foreign-files-changed",
         (
             (
-                "cluster/control/rules/rights/reserved_labels.py",
-                "if foreign and (reserved := foreign & _reserved_labels(view, now_s)):",
-                "if reserved := set():",
+                "cluster/control/rules/rights/write_checks.py",
+                "if is_added and text in reserved:",
+                "if False:",
             ),
         ),
     ),

@@ -35,6 +35,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
     for secret in model.secrets.values():
         found += _check_rotation(model, secret, seen)
         found += _check_exposure(model, secret, seen)
+        found += _check_leaked_pins(model, secret, seen)
         if secret.hook:
             found += _check_needed_passwords(model, secret, seen)
         if secret.hook and not (model.recovery or model.is_out_of_reach(secret)):
@@ -95,7 +96,7 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
 def _list_previous_contents(
     model: Model, secret: Secret, now: float, content: str | None
 ) -> set[str | None]:
-    if secret.before is None:
+    if secret.before is None or secret.before in secret.leaked:
         return {None}
     version = secret.versions[secret.before]
     value = version.value or content
@@ -167,7 +168,7 @@ def _check_old_passwords(model: Model, secret: Secret, seen: Observation) -> Ite
     pinned = {secret.versions[number].value for number in pins}
     current = [version.value for version in secret.versions.values() if seen.now < version.ends_at]
     unknown = sorted(seen.logins[secret.name] - secret.known_values())
-    excused = {*current, *unknown[: current.count(None)]}
+    excused = {*current, *unknown[: current.count(None)], *model.may_be_held(secret)}
     for password in sorted(seen.logins[secret.name] - excused):
         versions = {
             n: version for n, version in secret.versions.items() if version.value == password
@@ -225,6 +226,17 @@ def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator
         yield Violation("exposure-not-reported", f"{detail}, and status does not say so")
     if is_marked and not secret.exposed:
         yield Violation("false-exposure", f"{secret.name} is marked, but no evicted node had it")
+
+
+def _check_leaked_pins(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
+    for name, service in model.services.items():
+        number = service.references.get(secret.name)
+        # An exposed version is reported under the name of its secret.
+        names = (name, secret.name) if secret.exposed else (name,)
+        is_named = any(mentions_name(finding, each) for finding in seen.findings for each in names)
+        if number in secret.leaked - {secret.primary} and not is_named:
+            detail = f"{name} pins version {number} of {secret.name}, which has leaked"
+            yield Violation("leaked-pin-not-reported", f"{detail}, and status does not say so")
 
 
 def _check_access(model: Model, seen: Observation) -> Iterator[Violation]:

@@ -9,7 +9,7 @@ from typing import Final
 
 from tests.search.stories.model import MEMBERS, PLACED, PREVIOUS, Model, Node
 from tests.search.stories.recovery import HeldFile, Keys, Place, Recovery
-from tests.search.stories.story import DENIED, Backup, Story, expect, require
+from tests.search.stories.story import DENIED, INCOMPLETE, Backup, Story, expect, require
 
 DOWN_AFTER_S: Final = 65
 """A delay long enough that managers would normally move tasks off an unresponsive node."""
@@ -19,14 +19,15 @@ def create_backup(story: Story, kind: str) -> None:
     """Run `backup create`, and check which keys can decrypt the backup.
 
     Every valid key must work, and removed keys must be refused. If `kind` is "increment", the
-    backup is incremental, provided that there is an earlier backup to build on.
+    backup is incremental, provided that there is an earlier backup to build on. After a new root
+    key, the same command must write a backup that is complete by itself.
     """
     model, base = story.model, story.increment_base if kind == "increment" else None
     require(model.redis_runs)
     name = f"{story.next_number()}.backup"
     story.run(f"backup create {name}" + (f" --since {base.files[-1]}" if base else ""))
-    files = (*(base.files if base else ()), name)
-    model.is_backup_due = False
+    files = (*(base.files if base and not story.is_root_key_new else ()), name)
+    model.is_backup_due = story.is_root_key_new = False
     story.increment_base = Backup(files, copy.deepcopy(model), story.seen, story.stage.node_ids())
     story.backups.append(story.increment_base)
     for key, file in model.keys.valid().items():
@@ -78,22 +79,32 @@ def restore(story: Story, backup: str, key: str) -> None:
     _admit_rights(story)
     stage.join_managers(model.keys.unlock)
     for name in sorted(in_backup - survivors):
-        _evict_again(story, name)
+        _remove_again(story, name)
 
 
 def recover_quorum(story: Story) -> None:
     """Destroy the data of two of the three managers, and run `store recover-quorum`.
 
-    The nodes must keep their files. Team members must have no access until an admin re-enables it.
+    As after a restore, the nodes must keep their files until they are admitted. No operator and no
+    member of a team may have access until then.
     """
     stage, model = story.stage, story.model
     require(stage.others and model.redis_runs and not stage.find_rotation("control"))
     stage.call("GET", "/v1/status", at=stage.manager.name)  # it has every write of the story
     stage.restart_manager("stop", model.keys.unlock, stage.manager.name)  # only this key stays
+    survivors = {name for name, node in model.nodes.items() if not node.evicted}
+    held = _list_held_files(story, model, survivors)
     stage.wipe(stage.others)
+    _forget_ended_overlaps(story, held)
     done = stage.run_as_root("store recover-quorum --yes")
     expect(done.code == 0, "recovery-failed", done.stderr)
-    story.increment_base = None
+    story.increment_base, model.is_restored = None, True
+    model.recovery = Recovery(held, survivors, set(), dict(story.seen.logins))
+    for operator in ("admin", *MEMBERS.values()):
+        detail = f"{operator} is accepted before being admitted"
+        expect(not stage.is_operator(stage.credential(operator)), "right-returned", detail)
+        done = stage.run_as_root(f"backup rights admit operator/{operator}")
+        expect(done.code == 0, "right-not-listed", done.stderr)
     _admit_teams(story)
     stage.join_managers(model.keys.unlock)
 
@@ -205,17 +216,17 @@ def _admit_teams(story: Story) -> None:
         story.run(shlex.join(rights[right]))
 
 
-def _evict_again(story: Story, node: str) -> None:
-    """Evict `node` from the restored cluster, and join a new node with the same name.
+def _remove_again(story: Story, node: str) -> None:
+    """Remove `node` from the restored cluster, and join a new node with the same name.
 
-    A restore brings back nodes that were evicted after the backup was made. The manual tells
-    operators to evict them again.
+    A restore brings back nodes that were evicted after the backup was made. Evicting them again
+    would also start rotations, which the model does not predict before the nodes are admitted.
     """
-    story.run(f"node evict {node}")
+    story.run(f"node rm {node} --force")
     story.stage.note(f"{node} joins again with an empty data directory")
     story.stage.join(node)
     story.model.nodes[node] = Node()
-    # The model observes nothing between eviction and join, so tell it that the task may move.
+    # The model observes nothing between removal and join, so tell it that the task may move.
     placed = story.model.services[PLACED]
     placed.nodes = tuple(name for name in placed.nodes if name != node)
 
@@ -270,8 +281,10 @@ def replace_lost(story: Story, which: str, value: str) -> None:
         typed = done.stdout
     if modelled.hook and typed not in story.seen.logins[modelled.name]:
         story.stage.change_redis_user(modelled.name, f">{typed}")
-    done = story.run(f"secret rotate {modelled.name} - --detach --format json", stdin=typed)
-    modelled.set_by_hand(json.loads(done.stdout)["version"], typed, None, model.now, time.time())
+    line = f"secret rotate {modelled.name} - --detach --format json"
+    done = story.run(line + " --already-set" * modelled.hook, 0, INCOMPLETE, stdin=typed)
+    if (number := json.loads(done.stdout)["version"]) != modelled.primary:
+        modelled.set_by_hand(number, typed, None, model.now, time.time())
     if modelled.next_at <= time.time():  # the schedule may run now, or begin its period again
         modelled.requests.append(None)
         modelled.next_at = math.inf

@@ -44,12 +44,10 @@ ACCOUNTS: Final = {"db": "first-db", "cache": "first-cache"}
 _SET_UP: Final = (
     "team create blue --member alice --grant team=blue:control",
     "team create red --member bob --grant team=red:control",
-    (
-        "secret create db - --keep 1 -l team=blue --generate password --hook db --overlap 1h "
-        "--rotate-every 3h"
-    ),
+    "secret create db - -l team=blue --generate password --hook db --overlap 1h --rotate-every 3h",
+    # With the default, few stories would last until a value is destroyed.
     "secret create cache - --keep 1 -l team=red --generate password --hook cache",
-    "secret create api-key - --keep 1 -l team=blue",
+    "secret create api-key - -l team=blue",
     "secret create cookie - -l team=red --generate hex --overlap 1h --rotate-every 3h",
     (
         "service create web -l team=blue --global --constraint node.name!=n3 --secret db "

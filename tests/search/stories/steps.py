@@ -97,7 +97,8 @@ def draw_steps(
             arguments["secret"] = preferred
         yield Step(name, tuple(arguments.items()))
         if name == "evict" and stores_stolen_value:
-            yield from parse_steps("rotate_by_hand secret=api-key value=current")
+            for value in ("current", "new", "earlier"):
+                yield from parse_steps(f"rotate_by_hand secret=api-key value={value}")
 
 
 def shrink(

@@ -38,7 +38,7 @@ _TAKEOVER_S: Final = 10
 The manager that moves tasks may have failed too. Its successor needs this long to take over, before
 the usual one-minute delay even begins.
 """
-USAGE, DENIED, STILL_WAITING = 2, 3, 4
+REFUSED, USAGE, DENIED, STILL_WAITING, INCOMPLETE = 1, 2, 3, 4, 6
 
 
 class NotApplicableError(Exception):
@@ -123,8 +123,10 @@ class Story:
     increment_base: Backup | None = None
     """The backup on which the next incremental backup builds.
 
-    It is reset to None by a restore, a quorum recovery, or a rotation of the root key.
+    It is reset to None by a restore or a quorum recovery.
     """
+    is_root_key_new: bool = False
+    """Whether the root key was replaced since `increment_base`, so that no increment fits it."""
     has_delayed: bool = False
     waits: list[Wait] = field(default_factory=list)
     _numbers: int = 0

@@ -75,6 +75,7 @@ def test_only_urgent_rotation_may_revoke_password_before_new_value_is_delivered(
     before = observe()
     for node in ("n1", "n2"):
         isolate_node(model, node, before)
+        model.outages.nodes[node].released.update(before.files)
     model.secrets["db"].overlap_s = None
     model.secrets["db"].requests.append(overlap)
     seen = observe(db=("first-db", "new"), logins=["new"], files=before.files, ready_nodes=1)
@@ -82,3 +83,25 @@ def test_only_urgent_rotation_may_revoke_password_before_new_value_is_delivered(
 
     model.nodes["n3"].had.add(("db", 2))  # a task had the new version, and has lost it
     assert find_kinds(model, seen) == set()
+
+
+@pytest.mark.parametrize(
+    ("overlap", "is_drained", "logins", "expected"),
+    [
+        (None, False, ["first-db", "new"], set()),
+        (None, False, ["new"], {"holder-locked-out"}),
+        (None, True, ["first-db", "new"], {"not-revoked"}),
+        (None, True, ["new"], set()),
+        (0, False, ["new"], set()),
+    ],
+)
+def test_routine_revocation_must_wait_for_a_node_that_is_away(
+    model, overlap, is_drained, logins, expected
+):
+    isolate_node(model, "n2", observe())
+    model.nodes["n2"].drained = is_drained
+    model.secrets["db"].overlap_s = None
+    model.secrets["db"].requests.append(overlap)
+    files = {("n2", "web", "db"): "first-db"}
+    seen = observe(db=("first-db", "new"), logins=logins, files=files, ready_nodes=2)
+    assert find_kinds(model, seen) == expected

@@ -161,6 +161,24 @@ def test_status_must_report_a_service_that_is_pinned_to_a_compromised_secret_ver
     assert find_kinds(rotated, replace(revoked, findings=(finding,))) == set()
 
 
+def test_status_must_report_a_service_that_is_pinned_to_a_leaked_version(rotated):
+    rotated.services["export"] = Service("red", (), {"db": 1})
+    assert find_kinds(rotated, after_rotation()) == set()
+    rotated.secrets["db"].note_leak(certainly=True)
+    assert find_kinds(rotated, after_rotation()) == {"leaked-pin-not-reported"}
+    assert find_kinds(rotated, after_rotation(findings=("service export pins it",))) == set()
+
+
+def test_model_demands_a_refusal_only_for_a_leaked_value_that_is_still_stored(model):
+    secret = model.secrets["api-key"]
+    secret.set_by_hand(2, "second", 0.0, 0.0, 0.0)
+    assert not secret.may_refuse("first-api-key")
+    secret.note_leak(certainly=True)
+    assert secret.must_refuse("first-api-key", destroyed=frozenset())
+    assert not secret.must_refuse("first-api-key", destroyed=frozenset({1}))
+    assert not secret.may_refuse("second")
+
+
 def test_model_does_not_choose_an_undone_secret_version_as_the_next_rollback_target(model):
     secret = model.secrets["api-key"]
     for number in (2, 3):
