@@ -36,7 +36,8 @@ def test_request_with_misspelt_confine_or_canary_parameter_is_refused(monkeypatc
         for name in ("canry", "kanary", "canaries", "update-canary"):
             with pytest.raises(InvalidRequest, match="`canary`"):
                 await cluster.send(with_parameter(secrets.rotate_secret("db", body=VALUE), name))
-        rotate = with_parameter(secrets.rotate_secret("db", body=VALUE, canary=1), "cancel")
+        other = SecretBytes(b"another value")
+        rotate = with_parameter(secrets.rotate_secret("db", body=other, canary=1), "cancel")
         assert (await cluster.send(rotate))["version"] == 2
 
         monkeypatch.setattr(router, "refuse_near_misses", lambda *_: None)

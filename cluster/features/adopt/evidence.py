@@ -68,7 +68,7 @@ def require_originals_stored(
             raise InvalidRequest(
                 f"the value of {original.secret} was changed in the project's files after it was "
                 "stored; undo that or, if the application already accepts the new value, store it "
-                f"with `strongroom secret rotate {original.secret}`"
+                f"with `strongroom secret rotate {original.secret} --already-set`"
             )
 
 

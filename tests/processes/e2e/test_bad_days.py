@@ -193,16 +193,15 @@ def stopped_agent_does_not_cost_a_checked_service_its_password(site):
     site.wait_for_recovery(failed, alarms=["rotation_failed"])
 
 
-def revoked_password_gets_no_overlap_after_a_rollback_to_it(site):
+def rollback_to_a_revoked_password_is_refused_and_its_advice_works(site):
     site.deploy()
-    site.run("secret update {0} --overlap 1h")
     site.fail_rotation("--overlap 0s")
     assert not site.admits(FIRST)
     site.program.stop()
     site.start_program("--restart-on-change", is_corrected=True)
 
-    error = site.run("secret rollback {0} --to 1", code=6)
-    assert not site.admits(FIRST)
+    error = site.run("secret rollback {0} --to 1", code=1)
+    assert site.admits(site.read_password())
     site.follow_advice(error, "secret rotate")
     assert not site.admits(FIRST)
     site.wait_for_program()
@@ -213,7 +212,7 @@ DAYS = {
     advised_rollback_restores_the_password_of_a_single_role: Site.use_postgresql,
     stopped_program_is_repaired_by_a_plain_exec_and_not_by_another_secret: Site.use_redis,
     stopped_agent_does_not_cost_a_checked_service_its_password: Site.use_redis,
-    revoked_password_gets_no_overlap_after_a_rollback_to_it: Site.use_redis,
+    rollback_to_a_revoked_password_is_refused_and_its_advice_works: Site.use_redis,
 }
 
 

@@ -5,6 +5,7 @@ some margin for function calls. A change that raises a limit must give its reaso
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -69,7 +70,7 @@ async def count_rotation(
         await talk.acknowledge(await connection.next(wire.Snapshot))
         before = len(connection.sent)
         with engine.counting() as counts:
-            await lab.secrets.rotate(lab.context(), "db", SecretBytes(VALUE))
+            await lab.secrets.rotate(lab.context(), "db", SecretBytes(os.urandom(len(VALUE))))
             await talk.acknowledge(await connection.next(wire.Delta))
         sent: list[wire.FromManager] = []
         sent += [
@@ -116,7 +117,7 @@ async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count
         ]
         await acknowledge_next(talks, wire.Snapshot)
         with engine.counting() as counts:
-            await lab.secrets.rotate(lab.context(), "db", SecretBytes(VALUE))
+            await lab.secrets.rotate(lab.context(), "db", SecretBytes(os.urandom(len(VALUE))))
             await acknowledge_next(talks, wire.Delta)
     return counts
 

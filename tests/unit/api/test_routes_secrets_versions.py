@@ -25,7 +25,7 @@ async def list_versions(lab: ApiLab) -> list[dict[str, Any]]:
 async def test_api_stores_the_expiry_overlap_and_retention_settings_of_a_secret(lab: ApiLab):
     await create_secret(lab, "&keep=3&expires_at=2026-02-01")
     response = await lab.request(
-        "POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE
+        "POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE + b"2"
     )
     assert response.status == 200
     first, second = await list_versions(lab)

@@ -38,8 +38,9 @@ async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference
             seen.append((changed, woken, with_lost))
 
     async def rotate(change):
+        value = SecretBytes(lab.entropy.token(8))
         response = await lab.secrets.rotate(
-            lab.context(), "db", SecretBytes(b"next"), VersionTerms(overlap_s=5.0), change
+            lab.context(), "db", value, VersionTerms(overlap_s=5.0), change
         )
         await fleet.run_placement()
         return response.body["rollout"]

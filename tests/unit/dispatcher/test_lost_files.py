@@ -48,7 +48,7 @@ async def test_admin_is_advised_to_discard_an_unused_secret_version_that_exists_
             (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
             assert row["outcome"] == outcome
             assert "`strongroom backup lost --discard db:2 --node node-of-red`" in row["detail"]
-            await lab.rotate("db", b"fresh")
+            await lab.rotate("db", outcome.encode())
         await build_lost_versions(lab).discard(
             lab.context(), Discard(secrets=["db:2"], node="node-of-red")
         )

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from strongroom.cluster.backup.old_passwords import findings
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.secrets import RotationSchedule
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.operations.rotating import add_schedule
@@ -48,7 +49,7 @@ async def test_cluster_restored_onto_new_nodes_is_unhealthy_until_passwords_are_
     assert list_old_passwords(lab) == ["db"]
     assert list_finding_levels(lab) == ["unhealthy"]
     assert list_finding_levels(lab, DEPLOYER) == []
-    await lab.rotate("db", b"fresh")
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"fresh"), already_set=True)
     assert list_old_passwords(lab) == []
     assert list_finding_levels(lab) == []
 

@@ -10,7 +10,24 @@ from strongroom.cluster.api.openapi import openapi_document
 from tools.api_compatibility import breaking_changes
 
 RELEASED = Path(__file__).parents[2] / "harness/release/openapi.json"
-UPGRADE_STEPS = ["PUT /v1/services/{name}: the default of parameter.skip_same changed"]
+UPGRADE_STEPS = [
+    "POST /admin/recover-quorum: the default of body.await_admission changed",
+    "POST /v1/hooks/{name}/test: response.lockouts was removed",
+    "POST /v1/hooks/{name}/test: response.more_lockouts was removed",
+    "POST /v1/imports/versions: response.secrets[].hook_not_called was removed",
+    "POST /v1/imports/versions: the type of response.secrets[].rollout changed",
+    "POST /v1/nodes/{name}/evict: the default of body.rotate changed",
+    "POST /v1/secrets/{name}/rollback: response.hook_not_called was removed",
+    "POST /v1/secrets/{name}/rotation: response.lockouts was removed",
+    "POST /v1/secrets/{name}/rotation: response.more_lockouts was removed",
+    "PUT /v1/secrets/{name}/schedule: response.lockouts was removed",
+    "PUT /v1/secrets/{name}/schedule: response.more_lockouts was removed",
+    "DELETE /v1/secrets/{name}/schedule: response.lockouts was removed",
+    "DELETE /v1/secrets/{name}/schedule: response.more_lockouts was removed",
+    "POST /v1/secrets/{name}/versions: response.hook_not_called was removed",
+    "POST /v1/secrets/{name}/versions: the type of response.rollout changed",
+    "PUT /v1/services/{name}: the default of parameter.skip_same changed",
+]
 """The intended changes since the last release. The changelog has an upgrade step for each."""
 GONE = object()
 STRING = {"type": "string"}

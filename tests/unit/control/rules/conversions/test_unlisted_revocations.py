@@ -87,7 +87,8 @@ async def test_cluster_upgrade_revokes_an_old_password_that_no_service_uses_any_
 
 
 async def test_manually_replaced_password_is_revoked_by_the_next_hook_rotation(old: RotationLab):
-    await old.control.secrets.rotate(old.control.context(), "db", SecretBytes(b"by hand"))
+    typed = SecretBytes(b"by hand")
+    await old.control.secrets.rotate(old.control.context(), "db", typed, already_set=True)
     await forget_revocations(old)
     await upgrade(old)
     await unpin(old)
