@@ -70,7 +70,9 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     after_removal: bool = False
     """Whether an unlock key or a recovery key that opens the old root key was removed.
 
-    That is when people need the audit log most. So such a rotation has no step `DROP`, which would
+    A quorum recovery counts as such a removal, because it may have lost one.
+
+    People need the audit log most after a removal. So the rotation has no step `DROP`, which would
     move the log to an export file. The old record keys remain, for audit records only.
     """
 

@@ -9,7 +9,7 @@ from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from tests.harness.clusters.running import ManagerProcess
 from tests.harness.release.comparison import find_layout_regressions, find_regressions
 from tests.harness.release.everything import (
-    VOLATILE_FIELDS,
+    REKEYED_FIELDS,
     collect_piped_output,
     inspect_all_objects,
 )
@@ -29,7 +29,7 @@ def test_upgrade_keeps_all_data_of_sqlite_store(filled_cluster: ClusterFactory) 
     before, piped = inspect_all_objects(site), collect_piped_output(admin)
     site.restart(manager, NEW)
     raised = f".status.format is {NEW.store_format} and was {PREVIOUS.store_format}"
-    assert list(find_regressions(before, inspect_all_objects(site), VOLATILE_FIELDS)) == [raised]
+    assert list(find_regressions(before, inspect_all_objects(site), REKEYED_FIELDS)) == [raised]
     admin.release = NEW
     for query, text in collect_piped_output(admin).items():
         assert list(find_layout_regressions(piped[query], text)) == [], query

@@ -16,7 +16,7 @@ import pytest
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
 from tests.harness.release.comparison import find_regressions
-from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.everything import REKEYED_FIELDS, inspect_all_objects
 from tests.harness.release.releases import (
     NEW,
     PREVIOUS,
@@ -216,8 +216,7 @@ def test_no_read_has_failed_and_no_write_was_lost_or_held_up_for_long(upgrade: U
     assert pause_s <= LONGEST_PAUSE_S
     assert stored.keys() <= set(site.admin.ok("secret", "ls", "--quiet").split())
     after = inspect_unchanged_objects(site)
-    free = VOLATILE_FIELDS | {"index"}  # the new root key has rewritten every record
-    assert list(find_regressions(upgrade.before, after, free)) == []
+    assert list(find_regressions(upgrade.before, after, REKEYED_FIELDS)) == []
     assert site.admin.json("audit", "verify")["whole"]
 
 

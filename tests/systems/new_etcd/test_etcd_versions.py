@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.comparison import find_regressions
-from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.everything import REKEYED_FIELDS, inspect_all_objects
 from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster, switch_release
 from tests.harness.release.story import run_story
 from tests.harness.release.third_party import CredentialServer
@@ -59,7 +59,7 @@ def test_cluster_of_previous_release_on_etcd_3_6_upgrades_without_loss(
         )
         wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
         assert site.admin.json("status")["engine"]["version"].startswith("3.6.")
-        changed = list(find_regressions(before, inspect_all_objects(site), VOLATILE_FIELDS))
+        changed = list(find_regressions(before, inspect_all_objects(site), REKEYED_FIELDS))
         assert changed == [f".status.format is {NEW.store_format} and was {PREVIOUS.store_format}"]
         assert site.admin.json("audit", "verify")["whole"]
         site.admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"after")
