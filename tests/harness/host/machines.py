@@ -49,6 +49,11 @@ class Machine:
             timeout=RUN_TIMEOUT_S, env={**self._build_environment(), **(more or {})},
         )  # fmt: skip
 
+    def words(self, command: str) -> list[str]:
+        """Return the argv that runs `command` on the machine, with the environment of `run`."""
+        variables = (f"{name}={value}" for name, value in self._build_environment().items())
+        return ["env", "-i", *variables, *self._build_argv(command)]
+
     def ok(self, command: str, stdin: bytes = b"") -> str:
         """Run a shell command, assert that it succeeds, and return its stdout."""
         done = self.run(command, stdin)

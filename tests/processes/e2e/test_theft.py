@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 
 from strongroom.cluster.protocol.errors import ClusterError
-from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.command_line import SCRIPTS, CommandLine
 from tests.harness.clusters.running import (
     AgentProcess,
     Credential,
@@ -24,6 +24,7 @@ from tests.harness.clusters.running import (
 )
 from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import read_section
+from tests.harness.host.pasting import with_terminal
 
 pytestmark = pytest.mark.needs_root
 
@@ -75,6 +76,11 @@ def _run_command(admin: CommandLine, command: str, new: ManagerProcess, agent: A
         words += ["--admin-socket", str(new.admin_socket)]
     if program == "strongroom-agent":
         words += ["--data-dir", str(agent.data_dir)]
+    if words[:3] == ["backup", "key", "create"]:  # it shows the key only on a terminal
+        line = with_terminal(shlex.join([str(SCRIPTS / program), *words]))
+        done = admin.run_program("sh", "-c", line)
+        assert done.code == 0, done
+        return done.stdout
     return admin.ok(*words, program=program, stdin=(admin.home / "unlock.key").read_bytes())
 
 
@@ -99,7 +105,7 @@ def test_cluster_restored_after_a_theft_refuses_stolen_credentials_but_keeps_its
         for line in printed.splitlines():
             if line.startswith("  strongroom "):
                 _run_command(admin, line, new, agent)
-        assert "  strongroom backup key create --output -" in printed
+        assert "  strongroom backup key create\n" in printed
         assert not (admin.home / "recovery.key").exists(), "nor must the new recovery key"
         refusal = admin.refused(1, "node", "admit", "n1")
         assert "proves nothing; run `strongroom node trust n1" in refusal
