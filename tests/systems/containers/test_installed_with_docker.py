@@ -4,7 +4,6 @@ The machine runs real systemd and Docker. The judge is a client that logs in to 
 """
 
 import re
-import shlex
 import shutil
 
 import pytest
@@ -20,6 +19,7 @@ from tests.harness.containers.shop import (
 )
 from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.host.installed import install_wheel
+from tests.harness.host.pasting import reply_to_prompts, with_terminal
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
@@ -47,13 +47,16 @@ def shop(venv):
 
 def type_section(shop, place):
     """Type a section's commands in the clone, setup's on a terminal; return what they print."""
-    commands = [
-        f"echo person | script -qec {shlex.quote(command)} /dev/null"
-        if command.startswith(SETUP)
-        else command
-        for command in read_page_commands(place)
+    commands, printed = read_page_commands(place), ""
+    if commands[0].startswith(SETUP):
+        screen = reply_to_prompts(shop.machine.words(with_terminal(commands.pop(0))))
+        assert screen.code == 0, screen.text
+        printed = screen.text
+    typed = [
+        f"echo person | {with_terminal(command)}" if command.startswith(SETUP) else command
+        for command in commands
     ]
-    printed = shop.type(*commands, directory=CLONE)
+    printed += shop.type(*typed, directory=CLONE)
     shop.wait_for_logins()
     return printed
 
@@ -95,7 +98,7 @@ def test_application_on_an_installed_cluster_survives_a_nightly_stop_of_all_cont
 
 def test_refusals_name_a_way_to_the_other_installation_that_keeps_the_passwords(shop):
     start, export, *_ = read_page_commands("compose#move-a-projects-passwords")
-    adopt = "cd ~/shop; strongroom compose adopt --apply --restart-on-change; docker compose up -d"
+    adopt = "cd ~/shop; strongroom compose adopt --apply; docker compose up -d"
     shop.type(start, export, adopt, directory=CLONE)
     with shop.expect_no_disruption():
         assert WAY in shop.refused(f"{SETUP} --docker --unlock person")

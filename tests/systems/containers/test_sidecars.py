@@ -5,9 +5,12 @@ starts. The `new-docker` test suite also runs this file.
 """
 
 import re
+import time
 
 import pytest
 
+from strongroom.agent.features.volume_plugin.engine import START_TIMEOUT_S
+from strongroom.agent.features.volume_plugin.restarts import FIRST_PAUSE_S
 from tests.harness.clusters.running import wait_until
 from tests.harness.containers import socket_unit
 from tests.harness.containers.stale_files import IMAGE, fetch_short_id
@@ -165,6 +168,50 @@ def test_pending_sidecar_restarts_survive_agent_crash_and_unreachable_docker(sit
     site.assert_starts(vpn=2, memory=2, client=2, stopped=1, by_hand=2, profiler=2)
     assert all(site.reaches(name, "vpn") for name in ("client", "by_hand", "profiler"))
     assert site.shares_memory("memory", "vpn")
+
+
+def test_container_with_a_long_grace_period_gets_one_stop_request(site):
+    """Neither the time that a start may take nor a crash of the agent leads to a second one."""
+    machine = site.machine
+    site.start(worker=f"{VOLUME} --stop-timeout 600")
+    machine.ok("docker exec worker touch /linger")
+    site.rotate("--detach")
+    wait_until(lambda: site.count("worker", "stop"), "the restart has begun")
+    time.sleep(START_TIMEOUT_S + 2 * FIRST_PAUSE_S)
+    assert "not restarted" not in site.get_status()
+    machine.stop_agent("KILL")
+    machine.start_agent()
+    wait_until(lambda: "was asked to stop" in site.get_status(), "a finding", 60)
+    machine.run("docker exec worker rm /linger")
+    site.assert_starts(worker=2)
+    site.wait_until_all_restarted()
+    assert site.count("worker", "stop") == 1
+
+
+def test_agent_restarts_the_sidecars_of_a_held_container_that_it_starts(site):
+    machine = site.machine
+    machine.ok(
+        "strongroom service create plain --secret key\n"
+        "docker volume create -d strongroom -o wait=0 plain"
+    )
+    site.start(
+        vpn="-v plain:/run/secrets --ipc shareable",
+        client="--network container:vpn",
+        memory="--ipc container:vpn",
+        failed="--ipc container:vpn",
+        stopped="--ipc container:vpn",
+    )
+    machine.ok("docker stop failed stopped vpn; strongroom service rm plain")
+    wait_until(lambda: "plain" not in machine.ok("ls /run/strongroom-agent/secrets"), "no files")
+    assert "is held" in machine.run("docker start vpn").stderr
+    assert machine.run("docker start failed").returncode != 0
+    machine.ok("strongroom service create plain --secret key")
+    try:
+        site.assert_starts(vpn=2, client=2, memory=2, failed=2, stopped=1)
+        assert site.reaches("client", "vpn")
+        assert site.shares_memory("memory", "vpn")
+    finally:
+        machine.ok("strongroom service rm plain")
 
 
 def test_manually_starting_a_failed_container_also_restarts_its_sidecar(site):

@@ -177,11 +177,12 @@ def test_agent_needs_no_docker_socket_to_signal_containers_after_a_rotation(site
 
 
 def test_rotation_restarts_each_container_that_mounts_the_secret_volume_once(site):
+    """The exception is the job of `docker compose run`, whose command must not run twice."""
     logs, users = start_neighbours(site, RESTART)
     site.ok("docker pause shop-paused-1")
     for value in ("second", "third"):
         rotate(site, value)
-        for name in users:
+        for name in users - {"job"}:
             logs[name].append(f"start {value}")
         logs["shop-profiler-1"].append("start")
         assert_becomes(lambda: read_logs(site), logs)
