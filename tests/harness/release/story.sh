@@ -199,6 +199,8 @@ strongroom key unlock rm carol
 strongroom key unlock verify --unlock-key-file bob.key --format json
 strongroom key unlock ls --format json
 strongroom key rotate --root
+# If the removal has replaced the root key, only this one exports the audit log.
+strongroom key rotate --root --again
 strongroom ca ls --format json
 strongroom sign-on show --format json
 
@@ -327,7 +329,9 @@ cp -r ../accepted accepted-before
 printf first | strongroom secret create revoked - --keep 1 --generate password --rotate-every 30d --hook party
 strongroom service create revoked --secret revoked
 strongroom secret rotate revoked --generate --overlap 0s --timeout 90s
+strongroom secret update revoked --no-hook
 strongroom secret rollback revoked --to 1 --format json
+strongroom secret update revoked --hook party
 strongroom secret rotate revoked --generate --overlap 0s --timeout 90s
 strongroom secret inspect revoked --format json
 # Other tests compare all credentials that the hook's server accepts.

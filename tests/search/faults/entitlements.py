@@ -88,7 +88,8 @@ class Records:
             return
         files[reference["target"]] = (secret["id"], number)
         before = _find_previous_version(secret, versions[number])
-        if reference["previous"] and before is not None and before["state"] == "active":
+        is_issued = before is not None and before["state"] == "active" and not before.get("leaked")
+        if reference["previous"] and is_issued:
             files[reference["target"] + ".previous"] = (secret["id"], before["number"])
 
 

@@ -326,11 +326,8 @@ MUTANTS: Final = (
         (
             (
                 "cluster/dispatcher/assignments.py",
-                (
-                    "    return before.number if before is not None and before.state is "
-                    "VersionState.ACTIVE else None\n"
-                ),
-                "    return None if before is None or before.destroyed else before.number\n",
+                "before.state is not VersionState.ACTIVE or before.leaked:\n",
+                "before.destroyed or before.leaked:\n",
             ),
         ),
         "kill-one,pause-agent",

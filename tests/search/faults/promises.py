@@ -131,15 +131,17 @@ def _check_rollout(change: Change) -> Iterator[str]:
 
 
 def is_paused_by_exposure(rollout: Body) -> bool:
-    """Return whether `rollout` paused to avoid restoring a version that an evicted node had."""
-    return rollout["state"] == "paused" and "that an evicted node had" in rollout["reason"]
+    """Return whether `rollout` paused to avoid restoring an exposed or leaked version."""
+    reasons = ("that an evicted node had", "that has leaked")
+    return rollout["state"] == "paused" and any(text in rollout["reason"] for text in reasons)
 
 
 def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
     """Check that a failed rollout never rolls `secret` back to an exposed version by itself.
 
-    A version is exposed if an evicted node had it. The rollout must then pause instead. It must not
-    pause for this reason if the version is safe. Yields a message for either mistake.
+    A version is exposed if an evicted node had it, and the urgent rotation after an eviction marks
+    the earlier versions too. The rollout must then pause instead. It must not pause for this reason
+    if the version is safe. Yields a message for either mistake.
     """
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
@@ -153,7 +155,8 @@ def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
 
 def _is_exposed(secret: Body, number: int) -> bool:
     return any(
-        version["number"] == number and version["exposed_at"] for version in secret["versions"]
+        version["number"] == number and (version["exposed_at"] or version.get("leaked"))
+        for version in secret["versions"]
     )
 
 

@@ -136,7 +136,7 @@ def test_status_explains_that_a_rotation_is_overdue_because_a_node_is_offline(si
 
 def test_suggested_fix_revokes_the_old_password_after_a_manual_rotation(site):
     site.party.accepted.add(b"by hand")
-    site.admin.run_ok("secret rotate db", b"by hand")
+    site.admin.run_ok("secret rotate db --already-set", b"by hand")
     Advice(site.admin.shell, Code.REVOCATION_OWED).follow()
     assert_replaced(site)
 
@@ -155,7 +155,9 @@ def test_suggested_fix_revokes_an_old_password_without_waiting_for_an_offline_no
 
 def test_suggested_fix_delivers_a_valid_password_if_the_current_one_was_revoked(site):
     site.admin.run_ok("secret rotate db --generate")
-    site.admin.run_ok("secret rollback db")
+    site.admin.run_ok("secret update db --no-hook")
+    site.admin.run_ok("secret rollback db --to 1")
+    site.admin.run_ok("secret update db --hook party")
     Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()
     assert_replaced(site)
 

@@ -1,6 +1,4 @@
-"""CLI messages never suggest rolling back to a revoked password, and explain how to recover from
-such a rollback.
-"""
+"""A rollback to a revoked password is refused and never suggested, and the repair works."""
 
 import re
 import shlex
@@ -16,12 +14,25 @@ def find_commands(text):
     return set(re.findall("`strongroom ([^`]*)`", text))
 
 
-@pytest.mark.parametrize("has_hook", [True, False])
-def test_rollback_to_a_revoked_password_says_how_to_make_logins_work_again(site, has_hook):
+def force_rollback(site):
+    site.admin.run_ok("secret update db --no-rotate-every --no-hook")
+    site.admin.run_failing(1, "secret rollback db")
+    site.admin.run_ok("secret rollback db --to 1")
+
+
+@pytest.mark.parametrize("flags", ["", " --to 1"])
+def test_rollback_to_a_revoked_password_is_refused_with_a_repair_that_works(site, flags):
     site.admin.run_ok("secret rotate db --generate")
-    if not has_hook:
-        site.admin.run_ok("secret update db --no-rotate-every --no-hook")
-    site.admin.run_ok("secret rollback db")
+    site.admin.run_failing(1, f"secret rollback db{flags}")
+    assert site.logs_in()
+    (repair,) = find_commands(site.admin.message)
+    site.admin.run_ok(repair)
+    assert site.logs_in()
+
+
+def test_forced_rollback_to_a_revoked_password_says_how_to_make_logins_work_again(site):
+    site.admin.run_ok("secret rotate db --generate")
+    force_rollback(site)
     assert site.node.read("web", "db") == b"first"
     assert site.logs_in() is False
     (repair,) = find_commands(site.admin.message)
@@ -53,7 +64,7 @@ def test_secret_rotation_does_not_suggest_rolling_back_to_a_revoked_encryption_k
 
 def test_paused_rollout_suggests_no_rollback_to_a_revoked_version(site):
     site.admin.run_ok("secret rotate db --generate")
-    site.admin.run_ok("secret rollback db")
+    force_rollback(site)
     site.node.stop()
     site.admin.run_ok("secret rotate db - --canary 1 --detach", b"by hand")
     (rollout,) = (
@@ -65,7 +76,18 @@ def test_paused_rollout_suggests_no_rollback_to_a_revoked_version(site):
     site.admin.run_failing(6, f"rollout wait {rollout}")
     offered = [shlex.split(fix["command"])[2] for fix in site.findings()["rollout_paused"]["fixes"]]
     assert offered == ["resume"]
-    ways_on = {f"rollout resume {rollout}", "secret rotate db --generate"}
-    assert find_commands(site.admin.message) == ways_on
-    site.admin.run_ok(f"rollout rollback {rollout} --detach")
-    assert "secret rotate db --generate" in find_commands(site.admin.message)
+    assert not any("rollback" in command for command in find_commands(site.admin.message))
+    site.admin.run_failing(1, f"rollout rollback {rollout} --detach")
+    assert "secret rotate db FILE" in find_commands(site.admin.message)
+
+
+def test_leaked_password_is_revoked_as_soon_as_its_pin_is_removed(site):
+    site.admin.run_ok("service create shop --secret source=db,version=1 --constraint node.name==n1")
+    site.admin.run_failing(6, "secret rotate db --generate --overlap 0s")
+    assert "shop" in site.admin.message
+    assert "pinned_version_leaked" in site.findings()
+
+    site.admin.run_ok("service update shop --secret-add db")
+    site.wait(10)
+    assert site.party.accepted == {site.node.read("shop", "db")} != {b"first"}
+    assert "pinned_version_leaked" not in site.findings()

@@ -36,7 +36,7 @@ def test_team_update_removes_a_member_group_or_grant_only_if_it_is_spelled_exact
     assert admin.inspect("team", "blue")["grants"] == {"a=b": "use"}
 
 
-def test_rollback_to_a_compromised_secret_version_prints_a_warning(cluster, admin):
+def test_rollback_of_a_rollout_to_a_compromised_version_is_neither_offered_nor_done(cluster, admin):
     def at_terminal(*words):
         with capture_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
             assert main(list(words)) == 0
@@ -49,11 +49,9 @@ def test_rollback_to_a_compromised_secret_version_prints_a_warning(cluster, admi
     rotate = "secret rotate db --parallelism 1 --delay 1h --detach --format json"
     rollout = json.loads(admin.run_ok(rotate, b"two"))["rollout"]
     admin.run_ok(f"rollout pause {rollout}")
-    exposed = "whose value an evicted node or a former manager had"
     findings = json.loads(admin.shell.run("status", "--format", "json").stdout)["findings"]
     (paused,) = (finding for finding in findings if finding["code"] == "rollout_paused")
-    assert exposed in json.dumps(paused["fixes"][-1])
-    assert f"version 1 primary again, {exposed}" in at_terminal("rollout", "inspect", rollout)
-    message = at_terminal("rollout", "rollback", rollout)
-    assert f"version 1 primary again, {exposed}" in message
-    assert "version 2 is rolled back" in message
+    assert "rollback" not in json.dumps(paused["fixes"])
+    assert "cannot be rolled back" in at_terminal("rollout", "inspect", rollout)
+    admin.run_failing(1, f"rollout rollback {rollout}")
+    assert "must still be rotated" in at_terminal("secret", "rollback", "db", "--to", "1")

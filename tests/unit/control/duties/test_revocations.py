@@ -125,7 +125,9 @@ async def test_manually_replaced_password_is_revoked_by_the_next_rotation(
     control = rotating.control
     await rotate_with_overlap(rotating)
     if by == "value":
-        await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
+        await control.secrets.rotate(
+            control.context(), "db", SecretBytes(b"by hand"), already_set=True
+        )
     else:
         await control.versions.rollback(control.context(), "db", Rollback())
     await rotating.carry_out(moves=4, step_s=HOUR_S)
@@ -140,23 +142,21 @@ async def test_old_password_is_not_revoked_while_it_is_in_use_again(
 ):
     control = rotating.control
     await rotate_with_overlap(rotating)
-    await control.secrets.rotate(control.context(), "db", SecretBytes(b"first"))
+    await control.secrets.rotate(control.context(), "db", SecretBytes(b"first"), already_set=True)
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     assert b"first" in rotating.party.accepted
     await rotate(rotating, overlap_s=0.0)
     assert_only_primary_is_valid(rotating)
 
 
-async def test_rolling_back_to_a_revoked_secret_version_gives_a_warning(rotating: RotationLab):
+@pytest.mark.parametrize("number", [None, 1])
+async def test_rollback_to_a_revoked_version_is_refused(rotating: RotationLab, number):
     control = rotating.control
     await control.write(msgspec.structs.replace(rotating.secret, keep=1))
     await rotate(rotating)
-    assert (await control.versions.rollback(control.context(), "db", Rollback())).body[
-        "was_revoked"
-    ]
-    await rotating.carry_out(moves=3)
-    assert b"first" not in rotating.party.accepted
-    assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
+    with pytest.raises(Conflict, match="rotate db --generate"):
+        await control.versions.rollback(control.context(), "db", Rollback(version=number))
+    assert_only_primary_is_valid(rotating)
 
 
 async def test_old_password_is_still_revoked_after_the_rotation_hook_is_removed(
@@ -221,7 +221,7 @@ async def test_secret_rotated_by_a_hook_cannot_be_removed_while_an_old_password_
     rotating: RotationLab, is_rotated: bool
 ) -> None:
     control = rotating.control
-    await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
+    await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"), already_set=True)
     if is_rotated:
         rotating.party.refuses.add(RETIRE)
         await rotate(rotating)

@@ -15,6 +15,7 @@ from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.reporting.object_findings import revoked_pins
 from strongroom.cluster.protocol.api.labels import LabelChange
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.api.service_specs import (
     HealthDraft,
     ReferenceDraft,
@@ -22,6 +23,7 @@ from strongroom.cluster.protocol.api.service_specs import (
     UpdateDraft,
 )
 from strongroom.cluster.protocol.api.teams import TeamDraft
+from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -84,7 +86,8 @@ class SharedSecret:
 
     async def rotate(self, rounds=5):
         context = self.lab.context(self.ann)
-        response = await self.lab.secrets.rotate(context, "db", SecretBytes(b"new"))
+        value = b"value %d" % self.lab.view.secret_by_name("db").record.next_number
+        response = await self.lab.secrets.rotate(context, "db", SecretBytes(value))
         self.rollout = response.body["rollout"]
         await self.run(rounds)
 
@@ -220,7 +223,7 @@ async def test_service_of_another_team_cannot_pose_as_the_secret_owner_by_adding
 
 
 @pytest.mark.threat("T-151")
-async def test_rollback_to_a_compromised_version_is_possible_manually_but_never_automatic(shared):
+async def test_rollout_is_never_rolled_back_to_a_compromised_version(shared):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
     shared.failing = {"pay"}
     await expose(shared.lab)
@@ -231,12 +234,14 @@ async def test_rollback_to_a_compromised_version_is_possible_manually_but_never_
     assert shown["before_exposed"] is True
     assert "a version that an evicted node had" in shown["reason"]
     actions = RolloutActions(shared.lab.requests)
-    await actions.rollback(shared.lab.context(shared.ann), shared.rollout)
+    with pytest.raises(Conflict, match="--to 1"):
+        await actions.rollback(shared.lab.context(shared.ann), shared.rollout)
+    await shared.lab.versions.rollback(shared.lab.context(shared.ann), "db", Rollback(version=1))
     assert shared.get_versions() == (1, 1)
 
 
 @pytest.mark.control(
-    "T-151", without="cluster/control/rules/rollouts/rollbacks.py::_restores_exposed"
+    "T-151", without="cluster/control/rules/rollouts/rollbacks.py::_check_before_version"
 )
 async def test_without_the_compromise_check_automatic_rollback_restores_a_stolen_value(
     shared, monkeypatch
@@ -246,7 +251,7 @@ async def test_without_the_compromise_check_automatic_rollback_restores_a_stolen
     await expose(shared.lab)
     await shared.rotate()
     assert shared.get_versions()[0] == 2
-    monkeypatch.setattr(rollbacks, "_restores_exposed", lambda *_: False)
+    monkeypatch.setattr(rollbacks, "_check_before_version", lambda *_, **__: None)
     await RolloutActions(shared.lab.requests).resume(shared.lab.context(), shared.rollout)
     await shared.run()
     assert shared.get_versions()[0] == 1
@@ -325,7 +330,7 @@ async def test_team_is_warned_while_its_service_pins_a_revoked_secret_version(ho
     (named,) = list_pin_findings(lab)
     assert named.startswith("service trial pins version 1 of secret db, which was revoked")
     (counted,) = list_pin_findings(lab, "blue")
-    assert counted == "pins of versions that were revoked: 1; an admin sees which"
+    assert counted == "pins of a version that was revoked: 1; an admin sees which"
     draft = ServiceDraft(references=[ReferenceDraft(source="db")], gid=21_001, **trial)
     await lab.services.update(lab.context(), "trial", draft)
     assert list_pin_findings(lab) == []

@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.notices import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
-from strongroom.cluster.store.records.services import with_notice
+from strongroom.cluster.store.records.services import HeldVersion, with_notice
 from tests.unit.control.rules.agent_reports import is_revoked, report, rotate, update_service
 from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
 
@@ -45,15 +45,16 @@ async def test_old_password_is_valid_until_the_program_uses_the_new_one(rotating
 @pytest.mark.parametrize(
     ("notice", "canary"), [(RESTARTING, 0), (UNPROVEN, 0), (SIGNAL_WAITS, 0), (COMMAND_RUNS, 1)]
 )
-async def test_old_password_is_revoked_after_a_timeout_if_the_program_has_not_switched(
+async def test_rotation_ends_after_a_timeout_if_the_program_has_not_switched(
     rotating, notice, canary
 ):
     await update_service(rotating, update=UpdateDraft(canary=canary, patience_s=90))
     await rotate(rotating, notice)
     await report(rotating, notice, after_s=89)
-    assert not is_revoked(rotating)
+    assert rotating.rotation.step == "confirm"
     await report(rotating, notice, after_s=2)
-    assert is_revoked(rotating)
+    assert rotating.rotation.step == "done"
+    assert is_revoked(rotating) is (notice == UNPROVEN)
 
 
 @pytest.mark.threat("T-198")
@@ -87,7 +88,9 @@ async def test_timeout_given_for_a_rotation_overrides_the_update_timeout_of_the_
     rotating, patience_s
 ):
     lab, change = rotating.control, PolicyChange(patience_s=patience_s)
-    started = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"next"), policy=change)
+    started = await lab.secrets.rotate(
+        lab.context(), "db", SecretBytes(b"next"), policy=change, already_set=True
+    )
     await report(rotating, RESTARTING)
     for after_s, state in ((patience_s - 1, "running"), (2, "finished")):
         await report(rotating, RESTARTING, after_s)
@@ -95,10 +98,12 @@ async def test_timeout_given_for_a_rotation_overrides_the_update_timeout_of_the_
 
 
 @pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT.replace("sh ", "sh" * 56)[:200]])
-async def test_old_password_is_revoked_even_if_a_process_still_has_it_in_its_environment(
+async def test_old_password_stays_valid_while_an_earlier_agent_reports_it_in_an_environment(
     rotating, notice
 ):
     await rotate(rotating, notice)
+    assert b"first" in rotating.party.accepted
+    await report(rotating, "")
     assert is_revoked(rotating)
 
 
@@ -127,15 +132,16 @@ async def test_old_password_stays_valid_until_a_crashed_application_runs_again(r
 @pytest.mark.parametrize("canary", [0, 1])
 async def test_old_password_stays_valid_until_its_container_has_restarted(rotating, canary):
     await update_service(rotating, update=UpdateDraft(canary=canary))
+    held = (HeldVersion(rotating.secret.id, 1, "container 0a1b"),)
     for _ in range(2):
-        await rotate(rotating, f"{RESTARTING}; {NOT_RESTARTED}")
-        await report(rotating, NOT_RESTARTED, after_s=3600)
+        await rotate(rotating, f"{RESTARTING}; {NOT_RESTARTED}", held)
+        await report(rotating, NOT_RESTARTED, after_s=3600, held=held)
         assert rotating.party.accepted == {b"first", rotating.value()}
     assert {stored.record.state for stored in rotating.control.view.rollouts.values()} == {
         "finished"
     }
     (owed,) = rotating.inspect_rotation()["revocations"]
-    assert "once that container has restarted or stopped" in owed["reason"]
+    assert "container 0a1b" in owed["reason"]
     await report(rotating, "")
     assert is_revoked(rotating)
     assert rotating.findings() == []
@@ -163,7 +169,7 @@ async def test_rollback_after_a_failed_program_restart_revokes_the_new_password(
     back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
     await report(rotating, "")
     assert rotating.party.accepted == {b"first"}
-    assert back.body["hook_not_called"] == ""
+    assert back.body["restored_by_hook"]
 
 
 async def test_old_password_of_a_crashed_application_stays_valid_if_the_secret_files_disappear(
@@ -232,7 +238,7 @@ async def test_urgent_password_revocation_does_not_wait_for_the_application_to_r
     assert is_revoked(rotating)
 
 
-@pytest.mark.control("T-198", without="cluster/control/rules/secrets/versions.py::may_have_leaked")
+@pytest.mark.control("T-198", without="cluster/control/rules/secrets/versions.py::has_leaked")
 async def test_application_crash_would_delay_an_urgent_password_revocation_if_urgency_were_ignored(
     rotating, monkeypatch
 ):
@@ -240,7 +246,7 @@ async def test_application_crash_would_delay_an_urgent_password_revocation_if_ur
     assert is_revoked(rotating)
     await report(rotating, "")
     monkeypatch.setattr(
-        "strongroom.cluster.control.rules.secrets.versions.may_have_leaked", lambda *_: False
+        "strongroom.cluster.control.rules.secrets.versions.has_leaked", lambda *_: False
     )
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert rotating.value(2) in rotating.party.accepted

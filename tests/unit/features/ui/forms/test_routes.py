@@ -44,6 +44,7 @@ def build_secret(primary: int) -> dict[str, object]:
             "state": "primary" if number == primary else "retired",
             "value": "kept",
             "created_at": AT,
+            "exposed_at": None,
         }
         for number in range(1, primary + 1)
     ]
@@ -477,6 +478,22 @@ def test_rollback_form_selects_only_the_version_that_the_manager_recommends(page
     text = page.get("/edit/roll-back?secret=db").text
     assert "rollback db --to N" in text
     assert "It is newer than the present version" in text
+
+
+@pytest.mark.parametrize(
+    ("fields", "mark"),
+    [
+        ({"leaked": True}, "Leaked:"),
+        ({"failed": True}, "Failed:"),
+        ({"revocation": "done"}, "Revoked:"),
+    ],
+)
+def test_rollback_form_marks_a_version_that_is_unfit(page, manager, fields, mark) -> None:
+    assert mark not in page.get("/edit/roll-back?secret=db").text
+    listed = build_secret(2)
+    listed["versions"][0] |= fields
+    manager.on("GET /v1/secrets/db/versions", (200, listed))
+    assert mark in page.get("/edit/roll-back?secret=db").text
 
 
 def test_evict_form_prefixes_version_numbers_with_v(page, manager) -> None:
