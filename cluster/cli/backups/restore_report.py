@@ -76,7 +76,7 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     say("no operator has access until they are admitted")
     if unlock_keys := ", ".join(review["unlock_keys"]):
         say(f"only these unlock keys are valid: {unlock_keys}")
-    say("all join tokens are removed")
+    say("all join tokens are removed, and the manager replaces the root key")
     commands = PrintedCommands(for_people=sys.stdout.isatty())
     CLUSTER_FLAG.set(choose_flag(None, admin_socket))
     if rights:
@@ -89,9 +89,6 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
             ["node", "admit", *map(cell, nodes)],
             "first repeat lost restrictions as an admin, and leave out nodes that were removed",
         )
-    if unlock_keys:
-        rotate = commands.format(["key", "rotate", "--root"])
-        warn(f"the lost managers' disks have the root key; run `{rotate}`")
 
 
 def advise_on_old_passwords(names: Sequence[str]) -> None:

@@ -36,6 +36,7 @@ import structlog
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.policy import Action, Resource, authorize
+from strongroom.cluster.control.rules.identity.root_key import replace_root_key
 from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
 from strongroom.cluster.host.durable import flush_directory
 from strongroom.cluster.host.system import Clock, Entropy
@@ -337,6 +338,8 @@ class Recovery:
         opened_with = None if self.unlock_key is None else self.unlock_key.public_key
         valid = next((k for k in store.cluster.unlock_keys if k.public_key == opened_with), None)
         rights = await suspend_and_list_rights(store, self.clock.now_s(), valid)
+        # The lost managers' disks have the root key, and a key's removal may be lost with them.
+        await store.commit(Write((replace_root_key(store.view),)))
         nodes = (stored.record for stored in store.view.nodes.values())
         return Review(
             rights=list(rights),

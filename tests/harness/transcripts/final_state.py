@@ -19,6 +19,8 @@ VARYING_FIELDS = {
     "public_key": "generated",
     "size": "that of a generated RSA key is random, and the values themselves are compared",
     "serials": "a repeated renewal leaves one more certificate",
+    "tenure": "replacing a lost enrolment token raises it",
+    "creator": "a time and a tenure",
     "root_key_since": "a revision",
     "revision": "that of the last backup",
 }

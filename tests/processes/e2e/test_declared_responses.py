@@ -118,7 +118,7 @@ def change_secrets_and_rollouts(cluster: RunningCluster) -> None:
     cluster.ok("DELETE", "/services/slow")
 
 
-def change_members_and_keys(cluster: RunningCluster) -> None:
+def change_members(cluster: RunningCluster) -> None:
     for name in ("docker", "evicted", "removed"):
         join_node(cluster, name)
     cluster.ok("POST", f"/nodes/docker/update?version={index({}, 'active')}", {})
@@ -148,14 +148,18 @@ def change_members_and_keys(cluster: RunningCluster) -> None:
     cluster.ok("DELETE", "/v1/teams/new-admin")
     cluster.ok("PATCH", "/v1/projects/new-admin", {"max_secrets": 1})
     cluster.ok("DELETE", "/v1/projects/new-admin")
+    cluster.ok("POST", "/v1/audit/verification", cluster.ok("GET", "/v1/audit/checkpoint"))
+    for path in ("/v1/ca", "/healthz", "/readyz"):
+        send_anonymously(cluster, "GET", path)
+
+
+def remove_keys(cluster: RunningCluster) -> None:
+    """This replaces the root key, which drops the earlier events."""
     (recovery_key,) = cluster.ok("GET", "/v1/recovery-keys")["recovery_keys"]
     cluster.ok("DELETE", f"/v1/recovery-keys/{recovery_key['id']}")
     new = UnlockKey.generate(Entropy()).for_cluster().to_json()
     cluster.ok("POST", "/v1/unlock-keys/bob/rotate", new)
     cluster.ok("DELETE", "/v1/unlock-keys/bob")
-    cluster.ok("POST", "/v1/audit/verification", cluster.ok("GET", "/v1/audit/checkpoint"))
-    for path in ("/v1/ca", "/healthz", "/readyz"):
-        send_anonymously(cluster, "GET", path)
 
 
 def sign_on(cluster: RunningCluster, directory: Path) -> None:
@@ -301,11 +305,12 @@ def test_every_api_response_matches_its_declared_schema(tmp_path: Path) -> None:
         cluster.initialise().add_agent()
         replay_authorisation_rows(cluster)
         change_secrets_and_rollouts(cluster)
-        change_members_and_keys(cluster)
+        change_members(cluster)
         sign_on(cluster, tmp_path)
         sign_on_at_a_directory(cluster, tmp_path / "slapd")
         sign_images(cluster, tmp_path)
         read_streams(cluster)
+        remove_keys(cluster)
         restore(cluster, restored)
         cluster.ok("POST", "/v1/keys/root/rotate?again=true")
         change_managers(restored)

@@ -16,6 +16,7 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.documentation.pages import read_section
 from tests.harness.host.machines import Machine, MachineNetwork
+from tests.harness.host.pasting import reply_to_prompts, with_terminal
 from tests.processes.e2e.how_to_site import run_documented_command
 
 pytestmark = pytest.mark.needs_root
@@ -170,8 +171,9 @@ def test_removed_last_admin_is_replaced(machine: Machine) -> None:
 
 def test_lost_unlock_key_is_replaced_and_a_node_gives_out_values_while_locked(machine: Machine):
     rotate, backup, list_files, export = read_page_commands("undo#the-unlock-key-is-lost")
-    shown, *_ = type_command(machine, rotate).splitlines()
-    (machine.home / "unlock.key").write_text(shown)
+    screen = reply_to_prompts(machine.words(with_terminal(rotate)))
+    assert screen.code == 0, screen.text
+    (machine.home / "unlock.key").write_text(screen.key)
     type_command(machine, backup)
     type_command(machine, "strongroom backup verify ~/strongroom-*.backup --unlock-key-file -")
 

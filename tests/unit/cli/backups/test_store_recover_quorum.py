@@ -106,7 +106,6 @@ def test_recover_quorum_prints_commands_to_readmit_locked_out_nodes_and_operator
     line = json.dumps({"step": "rights are suspended", "review": review}).encode()
     admin.on("POST /admin/recover-quorum", (200, line + b"\n" + STEPS))
     done = run(*words, "--yes")
-    assert f"`strongroom key rotate --root --admin-socket {admin.endpoint}`" in done.err
     assert find_commands(done.out) == [
         [*command.split(), "--admin-socket", admin.endpoint]
         for command in ("operator admit ada", "backup lost", "node admit n1")
