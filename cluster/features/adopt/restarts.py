@@ -104,9 +104,9 @@ def _patch_volume(text: str, old: Move, new: Move) -> str:
 def list_restart_notes(
     before: Adoption, after: Adoption, *, agent_can_restart: bool
 ) -> Iterator[str]:
-    """Yield notes about the services whose restarts `after` changes, or that get a wrapper."""
+    """Yield notes about the services whose restarts `after` changes, or about new wrappers."""
     earlier = {move.service: move for move in before.moves}
-    newly_wrapped = _list_wrapped(after) - _list_wrapped(before)
+    newly_wrapped = _list_wrapped(after) - earlier.keys()
     for move in after.moves:
         old = earlier.get(move.service)
         if move.restarts and not (old and old.restarts):
