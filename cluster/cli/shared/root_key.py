@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 POLL_S: Final = 0.25
 SHARE_S: Final = 10.0
 """How long to wait for running managers to save the new root key. They need less than a second."""
-WAIT_S: Final = 120.0
+WAIT_S: Final = 60.0
 """How long to wait for the whole rotation. The managers continue without the command."""
 
 

@@ -36,6 +36,9 @@ TIMING_FIELDS: Final = frozenset({
 RAISED_DEFAULT: Final = ("keep", 1, 10)
 """A field with its old and its new default, which is a change that the upgrade steps announce."""
 
+REMOVED_ADMIN: Final = "/operator/leaver"
+"""The admin whom the story removes. An upgrade ends their token, as the upgrade steps announce."""
+
 ANY_LENGTH: Final = frozenset({"chains"})
 """The list fields that may have fewer entries in the newer response."""
 
@@ -50,10 +53,11 @@ def find_regressions(
 ) -> Iterator[str]:
     """Yield a message for each field of `before` that is missing or different in `now`.
 
-    Fields in `free` must be present, but may have any value.
+    Fields in `free` must be present, but may have any value. Each is a name, or a path without list
+    indexes, such as `.rollout ls.step`.
     """
     if isinstance(before, dict):
-        for key, value in before.items():
+        for key, value in _without_ended_tokens(before).items():
             if not isinstance(now, dict) or key not in now:
                 yield f"{at}.{key} is gone"
             elif key in ANY_LENGTH:
@@ -62,13 +66,24 @@ def find_regressions(
                 )
             elif key == "waiting" and isinstance(value, str):  # a sentence; elsewhere it is a list
                 yield from find_regressions(bool(value), bool(now[key]), free, f"{at}.{key}")
-            elif key not in free and (key, value, now[key]) != RAISED_DEFAULT:
+            elif not _is_free(key, at, free) and (key, value, now[key]) != RAISED_DEFAULT:
                 yield from find_regressions(value, now[key], free, f"{at}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
         for number, value in enumerate(before):
             yield from find_regressions(value, now[number], free, f"{at}[{number}]")
     elif _mask_page_references(before) != _mask_page_references(now):
         yield f"{at} is {now!r} and was {before!r}"
+
+
+def _without_ended_tokens(output: dict) -> dict:
+    if "token ls" not in output:
+        return output
+    kept = [row for row in output["token ls"] if not row["created_by"].endswith(REMOVED_ADMIN)]
+    return {**output, "token ls": kept}
+
+
+def _is_free(key: str, at: str, free: frozenset[str]) -> bool:
+    return key in free or re.sub(r"\[\d+\]", "", f"{at}.{key}") in free
 
 
 def find_layout_regressions(before: str, now: str) -> Iterator[str]:

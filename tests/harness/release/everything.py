@@ -33,7 +33,7 @@ VOLATILE_FIELDS: Final = frozenset(
     {"state_since", "size_bytes", "sessions_here", "findings", "manager", "leader", "kind"}
 )
 """The fields that describe runtime state instead of stored data, so a restart changes them."""
-REKEYED_FIELDS: Final = VOLATILE_FIELDS | {"index", "key_epoch"}
+REKEYED_FIELDS: Final = VOLATILE_FIELDS | {"index", "key_epoch", ".rollout ls.step"}
 """The fields that an upgrade changes if it replaces the root key, which rewrites every record.
 
 It does so after `story.sh`, whose audit log is trimmed and might hide the removal of a key.

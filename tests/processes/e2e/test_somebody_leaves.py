@@ -124,14 +124,13 @@ def test_piped_list_of_leftovers_runs_in_a_shell_and_neither_writes_nor_loses_a_
         shell.env["PATH"] = f"{SCRIPTS}:{shell.env['PATH']}"
         script = "strongroom operator leftovers | sh -e"
 
-        discarded = shell.run_program("sh", "-c", f"{script} >/dev/null")
-        assert discarded.code == 1
+        # A new key is shown only on a terminal, so here the replacement is refused.
+        for line in (script, f"{script} >/dev/null"):
+            assert shell.run_program("sh", "-c", line).code == 1
         assert site.keys_that_open_a_new_backup("old.key") == {"old.key"}
-
-        done = shell.run_program("sh", "-c", script)
-        assert done.code == 0, done.stderr
         assert {file.name for file in shell.home.glob("*.key")} == {"first.key", "old.key"}
-        (shell.home / "new.key").write_text(done.stdout.splitlines()[0])
+
+        shell.ok("key", "unlock", "rotate", "machine", "--output", "new.key")
         assert site.keys_that_open_a_new_backup("old.key", "new.key") == {"new.key"}
         assert shell.ok("operator", "leftovers") == ""
 

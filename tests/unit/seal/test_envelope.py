@@ -1,5 +1,8 @@
 """Tests the encryption of store records: only unmodified records can be decrypted."""
 
+from contextlib import nullcontext
+from dataclasses import replace
+
 import pytest
 
 from strongroom.cluster.protocol.errors import InvariantViolation, OpenFailed
@@ -215,3 +218,16 @@ def test_smallest_and_largest_64_bit_generation_numbers_round_trip(
     sealed = seal_record(keyring, generation=generation, plaintext=b"", entropy=entropy, **place)
     assert open_record(keyring, sealed=sealed, **place).generation == generation
     assert peek(sealed[:HEADER_SIZE]).generation == generation
+
+
+@pytest.mark.parametrize(
+    ("kind", "below", "opens"), [(KIND, 1, True), (KIND, 2, False), ("audit", 2, True)]
+)
+def test_key_that_is_reserved_for_the_audit_log_opens_no_other_record(
+    keyring: Keyring, entropy: SeededEntropy, kind: str, below: int, opens: bool
+) -> None:
+    place = {"kind": kind, "engine_key": b"place"}
+    sealed = seal_record(keyring, **place, generation=1, plaintext=PLAINTEXT, entropy=entropy)
+    later = replace(keyring.with_new_epoch(entropy), audit_only_below=below)
+    with nullcontext() if opens else pytest.raises(OpenFailed):
+        open_record(later, **place, sealed=sealed)

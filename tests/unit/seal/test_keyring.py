@@ -261,3 +261,14 @@ def test_keyring_unwraps_with_the_old_or_new_root_key_during_a_rotation(
     for next_root_key in (None, SecretBytes(b""), other):
         with pytest.raises(OpenFailed):
             unwrap_with_either(other, next_root_key, wrapped)
+
+
+def test_wrapped_keyring_names_the_audit_only_epochs_only_if_it_has_any(
+    keyring: Keyring, entropy: SeededEntropy
+) -> None:
+    """Older managers refuse an unknown field, and read the keyring until the format is raised."""
+    blob, label = keyring.wrap(ROOT_KEY, entropy), b"strongroom keyring 1"
+    assert b"audit_only_below" not in aead.open_salted(ROOT_KEY, label, blob[1:], blob[:1] + label)
+    assert Keyring.unwrap(ROOT_KEY, blob).audit_only_below == 0
+    later = replace(keyring.with_new_epoch(entropy), audit_only_below=2)
+    assert Keyring.unwrap(ROOT_KEY, later.wrap(ROOT_KEY, entropy)) == later

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -706,3 +707,10 @@ async def test_updates_run_concurrently_unless_they_conflict(store: SealedStore)
 
     await asyncio.gather(*(store.update(touch) for _ in range(20)))
     assert len(seen) < 20 * 6
+
+
+async def test_store_lists_the_epochs_that_open_only_audit_records(lab: StoreFixture) -> None:
+    store = await lab.open()
+    keyring = store.keyring.with_new_epoch(lab.entropy).with_new_epoch(lab.entropy)
+    await store.replace_keyring(dataclasses.replace(keyring, audit_only_below=2))
+    assert store.audit_only_epochs == {1}
