@@ -22,14 +22,7 @@ Held = tuple[str, wire.VersionKey]
 
 def list_sources(service: wire.ServiceAssignment) -> Sources:
     """Return the secret versions in each file of `service`, also those in its templates."""
-    return {
-        file.target: tuple(
-            wire.VersionKey(source.secret_id, source.version)
-            for source in (file, *(file.template or ()))
-            if not source.config
-        )
-        for file in service.files
-    }
+    return {file.target: _list_versions(file) for file in service.files}
 
 
 def list_replaced(
@@ -71,6 +64,11 @@ class HeldVersions:
         if self._by_stamp != self._saved:
             save_state(self._file, self._by_stamp)
             self._saved = dict(self._by_stamp)
+
+
+def _list_versions(file: wire.FileSpec) -> tuple[wire.VersionKey, ...]:
+    parts: tuple[wire.FileSpec | wire.Inserted, ...] = (file, *(file.template or ()))
+    return tuple(wire.VersionKey(part.secret_id, part.version) for part in parts if not part.config)
 
 
 def _get_key(start: Start, target: str) -> str:

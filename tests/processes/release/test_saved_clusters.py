@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import PROSE_FIELDS, find_regressions
-from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.everything import REKEYED_FIELDS, inspect_all_objects
 from tests.harness.release.third_party import CredentialServer
 from tests.harness.servers.etcd_cluster import build_etcd_params
 from tests.processes.release.resuming import resume_cluster
@@ -21,7 +21,7 @@ STORIES = [
     )
     for saved in list_clusters("story_*")
 ]
-FREE_FIELDS = VOLATILE_FIELDS | PROSE_FIELDS | {"format", "waiting"}
+FREE_FIELDS = REKEYED_FIELDS | PROSE_FIELDS | {"format", "waiting"}
 """The fields that an upgrade may change. `waiting` is a sentence about the state of the nodes."""
 CERTIFICATE_FILES = {"tls.crt", "tls.key", "ca.crt"}
 

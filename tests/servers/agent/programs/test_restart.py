@@ -48,6 +48,7 @@ def run_fake_program(mount, first_run, *later_codes, record=None, is_job=False):
 
     publish(mount, b"one")
     launch = Launch(mount, mount, 1, 1, ("program",), is_job=is_job)
+    record = record or StartRecord(mount.parent, {}, "program")
     return restart.run_restarting(launch, run, record, is_unisolated=True), found
 
 
@@ -278,5 +279,7 @@ def test_exec_pings_systemd_watchdog_only_while_program_restarts(tmp_path, monke
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{systemd.getsockname()[1:].decode()}")
         monkeypatch.setenv("WATCHDOG_USEC", "8000000")
         launch = Launch(tmp_path, tmp_path, 1, 1, ("program",))
-        restart.run_restarting(launch, run, None, is_unisolated=True)
+        restart.run_restarting(
+            launch, run, StartRecord(tmp_path, {}, "program"), is_unisolated=True
+        )
     assert [phase for phase in fed if fed[phase]] == ["stopping", "failed", "starting"]

@@ -43,7 +43,9 @@ def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
         ],
-        in_use=lambda: [(VOLUME, SimpleNamespace(service_id="id-red", certificate=False))],
+        in_use=lambda: [
+            (VOLUME, SimpleNamespace(service_id="id-red", files=(), certificate=False))
+        ],
         path=lambda _: None,
         held=lambda _: [],
         faults={},

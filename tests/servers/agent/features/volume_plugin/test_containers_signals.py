@@ -26,6 +26,7 @@ async def test_reload_signal_is_postponed_until_the_container_has_a_signal_handl
         path=lambda _: None,
         held=lambda _: [],
         faults={},
+        known={},
     )
 
     def new_agent(group=None):
