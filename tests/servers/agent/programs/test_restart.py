@@ -279,7 +279,6 @@ def test_exec_pings_systemd_watchdog_only_while_program_restarts(tmp_path, monke
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{systemd.getsockname()[1:].decode()}")
         monkeypatch.setenv("WATCHDOG_USEC", "8000000")
         launch = Launch(tmp_path, tmp_path, 1, 1, ("program",))
-        restart.run_restarting(
-            launch, run, StartRecord(tmp_path, {}, "program"), is_unisolated=True
-        )
+        (run_dir := tmp_path / ".run").mkdir()
+        restart.run_restarting(launch, run, StartRecord(run_dir, {}, "program"), is_unisolated=True)
     assert [phase for phase in fed if fed[phase]] == ["stopping", "failed", "starting"]
