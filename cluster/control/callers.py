@@ -15,7 +15,6 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from strongroom.cluster.control.policy import LOCAL_ROOT_NAME, Principal, Role
-from strongroom.cluster.control.rules.identity.token_creators import has_lost_provider
 from strongroom.cluster.protocol.errors import Evicted, Unauthenticated
 from strongroom.cluster.protocol.identity import Caller, Kind
 from strongroom.cluster.store.indexes import label_of
@@ -143,6 +142,15 @@ def _authenticate_operator(caller: Caller, view: View, address: str) -> Principa
     if has_lost_provider(view, stored.record):
         raise Unauthenticated
     return operator_rights(view, stored.record, caller, address)
+
+
+def has_lost_provider(view: View, operator: OperatorRecord) -> bool:
+    """Return whether `operator` signed on, and the identity provider has since been removed.
+
+    `sign-on rm` also rewrites the records of these operators, but that takes many transactions. A
+    provider that awaits admission or is damaged does not count as removed.
+    """
+    return operator.person is not None and not (view.sign_on.rows or view.sign_on.has_damage)
 
 
 def operator_rights(

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from strongroom.cluster.control import callers
 from strongroom.cluster.control.requests import Decision
 from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on import admission
@@ -39,7 +40,7 @@ def list_logouts(view: View) -> list[Step]:
     return [
         Replace(stored, token_creators.without_access(stored.record))
         for stored in _list_people(view)
-        if stored.record.serials and token_creators.has_lost_provider(view, stored.record)
+        if stored.record.serials and callers.has_lost_provider(view, stored.record)
     ]
 
 

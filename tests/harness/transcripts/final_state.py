@@ -19,7 +19,6 @@ VARYING_FIELDS = {
     "public_key": "generated",
     "size": "that of a generated RSA key is random, and the values themselves are compared",
     "serials": "a repeated renewal leaves one more certificate",
-    "tenure": "replacing a lost enrolment token raises it",
     "creator": "a time and a tenure",
     "root_key_since": "a revision",
     "revision": "that of the last backup",
@@ -81,6 +80,7 @@ def _flatten(value):
     """Yield `.path = value` for each leaf. Of times and keys, only their presence is shown."""
     if isinstance(value, msgspec.Struct):
         value = msgspec.structs.asdict(value)
+        value.pop("tenure", None)  # replacing a lost enrolment token raises it, even from 0
     if isinstance(value, list | tuple):
         value = dict(enumerate(value))
     if isinstance(value, dict):

@@ -25,8 +25,7 @@ TESTS: Final = {
     "cluster/control/policy.py": ("unit/control/test_policy*.py", "property/test_policy.py"),
     "cluster/control/callers.py": ("unit/control/test_callers*.py",),
     "cluster/control/rules/identity/token_creators.py": (
-        "unit/control/operations/test_tokens_creators.py",
-        "unit/control/test_callers*.py",
+        "unit/control/operations/test_tokens*.py",
     ),
     "cluster/control/operations/tokens.py": (
         "unit/control/operations/test_tokens*.py",

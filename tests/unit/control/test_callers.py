@@ -116,6 +116,13 @@ async def test_login_is_accepted_only_while_there_is_a_provider(lab: ControlLab)
     assert principal_of(build_caller(Kind.OPERATOR), lab.view).role is Role.ADMIN
 
 
+async def test_damaged_provider_does_not_end_logins(lab: ControlLab) -> None:
+    person = Person("https://id.example", "1")
+    await lab.write(msgspec.structs.replace(build_operator(OperatorRole.ADMIN), person=person))
+    lab.view.sign_on.poison("a test")
+    assert principal_of(build_caller(Kind.OPERATOR), lab.view).role is Role.ADMIN
+
+
 async def test_service_certificate_does_not_authenticate_a_caller(lab: ControlLab) -> None:
     with pytest.raises(Unauthenticated):
         principal_of(build_caller(Kind.SERVICE), lab.view)

@@ -13,6 +13,7 @@ Tokens from the admin socket have no operator as their creator, and only expire.
 
 from msgspec.structs import replace
 
+from strongroom.cluster.control import callers
 from strongroom.cluster.store.records.members import JoinTokenRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Require
 from strongroom.cluster.store.view import View
@@ -37,21 +38,12 @@ def has_ended(view: View, token: JoinTokenRecord) -> bool:
     creator = stored.record
     if creator.removed_at is not None or creator.role is not OperatorRole.ADMIN:
         return True
-    if has_lost_provider(view, creator):
+    if callers.has_lost_provider(view, creator):
         return True
     if token.creator is None:
         # Before store format 9, only the times show that the name was reused.
         return creator.tenure > 0 or token.created_at < creator.created_at
     return token.creator != (creator.created_at, creator.tenure)
-
-
-def has_lost_provider(view: View, operator: OperatorRecord) -> bool:
-    """Return whether `operator` signed on, and the identity provider has since been removed.
-
-    `sign-on rm` also rewrites the records of these operators, but that takes many transactions. A
-    provider that awaits admission or is damaged does not count as removed.
-    """
-    return operator.person is not None and not (view.sign_on.rows or view.sign_on.has_damage)
 
 
 def is_obsolete(view: View, token: JoinTokenRecord) -> bool:

@@ -13,7 +13,6 @@ from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
-from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on import id_token as id_token_module
 from strongroom.cluster.features.sign_on.admission import MACHINES, MOST_TAKEN
@@ -249,14 +248,11 @@ async def test_removing_the_provider_ends_all_logins_and_their_tokens_for_good(
     assert count_tokens(cluster) == 1
 
 
-@pytest.mark.control(
-    "T-233", without="cluster/control/rules/identity/token_creators.py::has_lost_provider"
-)
+@pytest.mark.control("T-233", without="cluster/control/callers.py::has_lost_provider")
 async def test_login_outlives_its_provider_without_the_check(cluster, monkeypatch) -> None:
     await cluster.connect(admin_group="root")
     bob = await sign_on_with_token(cluster, "bob")
-    for module in (callers, token_creators):
-        monkeypatch.setattr(module, "has_lost_provider", lambda *_: False)
+    monkeypatch.setattr(callers, "has_lost_provider", lambda *_: False)
     await cluster.sign_on.remove(cluster.context())
     assert authenticate(cluster, bob).role is Role.ADMIN
 

@@ -148,12 +148,29 @@ async def test_revoking_an_admins_certificates_ends_their_tokens(lab, create):
 
 
 @pytest.mark.parametrize("between", [OperatorRole.ADMIN, OperatorRole.MEMBER])
-async def test_token_survives_only_if_its_creator_was_an_admin_throughout(lab, between):
+@pytest.mark.parametrize("create", [create_token, create_token_of_format_8])
+async def test_token_survives_only_if_its_creator_was_an_admin_throughout(lab, create, between):
     await add_bob(lab)
-    token = await create_token(lab)
+    token = await create(lab)
     for role in (between, OperatorRole.ADMIN):
         await lab.write(token_creators.with_role(lab.view.operators["bob"].record, role))
     assert await works(lab, token) is (between is OperatorRole.ADMIN)
+
+
+async def test_token_is_not_usable_once_it_is_used_up_or_has_expired(lab):
+    await add_bob(lab)
+    token = lab.view.join_tokens[(await create_token(lab)).token_id].record
+    assert token_creators.is_usable(lab.view, token, token.expires_at - 1)
+    assert not token_creators.is_usable(lab.view, token, token.expires_at)
+    assert not token_creators.is_usable(lab.view, replace(token, uses_left=0), token.created_at)
+
+
+async def test_token_of_a_damaged_operator_is_refused_but_not_deleted(lab):
+    await add_bob(lab)
+    token = lab.view.join_tokens[(await create_token(lab)).token_id].record
+    lab.view.operators.poison("a test")
+    assert token_creators.has_ended(lab.view, token)
+    assert not token_creators.is_obsolete(lab.view, token)
 
 
 async def test_new_token_works_although_its_managers_clock_is_behind(lab):
