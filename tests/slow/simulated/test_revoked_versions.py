@@ -5,6 +5,8 @@ import shlex
 
 import pytest
 
+from strongroom.cluster.protocol.finding_codes import Code
+from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.hooked import site
 
 __all__ = ["site"]  # a fixture
@@ -85,9 +87,10 @@ def test_leaked_password_is_revoked_as_soon_as_its_pin_is_removed(site):
     site.admin.run_ok("service create shop --secret source=db,version=1 --constraint node.name==n1")
     site.admin.run_failing(6, "secret rotate db --generate --overlap 0s")
     assert "shop" in site.admin.message
-    assert "pinned_version_leaked" in site.findings()
+    advice = Advice(site.admin.shell, Code.PINNED_VERSION_LEAKED)
+    assert re.search(r"db +db .* 1 ", advice.look())
 
     site.admin.run_ok("service update shop --secret-add db")
     site.wait(10)
     assert site.party.accepted == {site.node.read("shop", "db")} != {b"first"}
-    assert "pinned_version_leaked" not in site.findings()
+    advice.wait_until_gone()
