@@ -25,7 +25,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import Authority, issue_leaf
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys, staged
-from strongroom.cluster.pki.tls import client_context
+from strongroom.cluster.pki.tls import client_context, load_chain
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.enrolment import FORMAT_HEADER
 from strongroom.cluster.protocol.https_client import request
@@ -54,6 +54,7 @@ from tests.harness.documentation.api_schema import validate_in_tests
 from tests.harness.fakes.agent_messages import build_agent_hello, respond_as_agent
 
 TIMEOUT_S: Final = 30.0
+_LIST_MEMBERS: Final = b"GET /members HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
 
 R = TypeVar("R", bound=Record)
 T = TypeVar("T")
@@ -124,9 +125,11 @@ class Insider:
     manager: ManagerProcess
 
     @classmethod
-    def from_cluster(cls, cluster: RunningCluster) -> "Insider":
-        """Decrypt the first manager's seal file and keyring with the cluster's unlock key."""
-        manager = cluster.managers[0]
+    def from_cluster(
+        cls, cluster: RunningCluster, manager: ManagerProcess | None = None
+    ) -> "Insider":
+        """Decrypt the seal file and keyring of `manager`, or the first, with the unlock key."""
+        manager = manager or cluster.managers[0]
         key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
         contents, _ = open_seal_file(manager.base / "data" / "seal", key)
 
@@ -249,6 +252,26 @@ def send_and_read_all(connection: ssl.SSLSocket | socket.socket, sent: bytes) ->
     except (ConnectionError, ssl.SSLError):
         pass
     return received
+
+
+def request_peer_port(cluster: RunningCluster, credential: Credential | None) -> bytes:
+    """Return the response of etcd's peer port, or b"" if the handshake or request fails.
+
+    Like an attacker, the client does not verify the server.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if credential is not None:
+        load_chain(context, credential.chain_pem, credential.key_pem)
+    address = ("127.0.0.1", cluster.managers[0].peer_port)
+    try:
+        with (
+            socket.create_connection(address, timeout=30) as plain,
+            context.wrap_socket(plain, server_hostname="127.0.0.1") as connection,
+        ):
+            return send_and_read_all(connection, _LIST_MEMBERS)
+    except (ssl.SSLError, ConnectionError):
+        return b""
 
 
 _KEYS: Final = NodeKeys.generate("nobody")

@@ -3,8 +3,6 @@
 import contextlib
 import os
 import signal
-import socket
-import ssl
 import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -13,7 +11,6 @@ import pytest
 
 from strongroom.cluster.pki.ca import Authority, issue_engine_certificate
 from strongroom.cluster.pki.csr import make_csr, new_key
-from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from tests.harness.clusters.issuing import request_secret
@@ -25,9 +22,13 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.host.frozen import freeze_process
-from tests.harness.security.attacker import Insider, RawSession, build_hello, send_and_read_all
+from tests.harness.security.attacker import (
+    Insider,
+    RawSession,
+    build_hello,
+    request_peer_port,
+)
 
-VERSION = b"GET /members HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
 NOBODY = 65_534
 
 
@@ -44,26 +45,6 @@ def majority() -> Iterator[RunningCluster]:
         cluster.create_secret("held", b"held-value-41cd")
         cluster.create_service("red", 20_003, "held", replicas=1)
         yield cluster
-
-
-def request_peer_port(cluster: RunningCluster, credential: Credential | None) -> bytes:
-    """Return the response of etcd's peer port, or b"" if the handshake or request fails.
-
-    Like an attacker, the client does not verify the server.
-    """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    if credential is not None:
-        load_chain(context, credential.chain_pem, credential.key_pem)
-    address = ("127.0.0.1", cluster.managers[0].peer_port)
-    try:
-        with (
-            socket.create_connection(address, timeout=30) as plain,
-            context.wrap_socket(plain, server_hostname="127.0.0.1") as connection,
-        ):
-            return send_and_read_all(connection, VERSION)
-    except (ssl.SSLError, ConnectionError):
-        return b""
 
 
 @pytest.mark.threat("T-07")

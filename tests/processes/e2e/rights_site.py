@@ -12,6 +12,7 @@ from pathlib import Path
 from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from tests.harness.clusters.command_line import CommandLine
+from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.running import (
     Credential,
     RunningCluster,
@@ -100,7 +101,7 @@ class RightsSite:
         If that key fails, unlock the manager with the cluster's own key, so that the test can go
         on.
         """
-        (manager,) = self.cluster.managers
+        manager = self.cluster.managers[0]
         manager.stop()
         manager.start()
         if self.shell.run("unlock", "--unlock-key-file", key_file, *self.as_root).code == 0:
@@ -124,9 +125,11 @@ class RightsSite:
 
 
 @contextmanager
-def rights_site(directory: Path) -> Iterator[RightsSite]:
-    """Start a cluster of one manager; its unlock key is in `first.key`."""
-    with signing_provider(directory) as provider, running_cluster() as cluster:
+def rights_site(
+    directory: Path, managers: int = 1, engine: str = DEFAULT_ENGINE
+) -> Iterator[RightsSite]:
+    """Start a cluster without nodes; its unlock key is in `first.key`."""
+    with signing_provider(directory) as provider, running_cluster(managers, 0, engine) as cluster:
         site = RightsSite(cluster, provider, CommandLine(directory / "home", cluster.env))
         site.shell.ok("operator", "renew", "admin", *site.as_root)
         (site.shell.home / "first.key").touch(0o600)
