@@ -49,6 +49,7 @@ class RestartedProgram:
         stamps, password = self._load_stamps(), self._file.read_text()
         self.password = password
         age_s, stops_at_s, saved = 0.0, math.inf, None
+        end = self._crash if state == "running" else self._fail
         while age_s < stops_at_s:
             if saved != state:
                 self._save(saved := state, stamps)
@@ -60,7 +61,7 @@ class RestartedProgram:
             if self._load_stamps() != stamps:
                 stops_at_s = min(stops_at_s, age_s + self.drain_s)
             elif age_s == self.crash_after_s and self.crashes_with(password):
-                return await (self._crash if state == "running" else self._fail)(stamps)
+                return await end(stamps)
             elif age_s >= (find_proof_s(self.crash_after_s) if state == "failed" else PROOF_S):
                 state = "running"
             elif state == "starting" and age_s >= STARTING_S:

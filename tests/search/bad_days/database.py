@@ -20,6 +20,9 @@ class Database(CredentialIssuer):
         self.revived: set[str] = set()
         """The passwords that were valid again after their revocation, if only for a moment."""
 
+    def has_one_password(self, _name: str) -> bool:
+        return False
+
     def admits(self, _password: str) -> bool:
         return self.is_up
 
@@ -67,6 +70,9 @@ class SeveralPasswords(HookedDatabase):
 
 class SinglePassword(HookedDatabase):
     """Mirrors the hook type `postgresql-one-role`."""
+
+    def has_one_password(self, _name: str) -> bool:
+        return True
 
     def _prepare(self, call: HookCall) -> None:
         self.valid = {text_of(call.new)}

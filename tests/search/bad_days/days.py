@@ -31,6 +31,27 @@ class Step(StrEnum):
     """The first node's agent stops, or starts again. Its files and its program stay."""
     DATABASE = "database"
     """The database stops, or starts again."""
+    REGRET = "regret"
+    """A good rotation, and a plain rollback once it has ended."""
+    TYPED = "typed"
+    """The operator types a value: with a hook a new one, and otherwise the first one again."""
+    REPEAT = "repeat"
+    """The operator stores the current value again."""
+    LATE = "late"
+    """A rotation to a bad value, with which the program runs for `LATE_CRASH_S` this time."""
+    SLOW = "slow"
+    """A good rotation. From now on, the first node's program needs `SLOW_STOP_S` to stop."""
+    VARIABLES = "variables"
+    """A good rotation, after the first node's program was started with `db` in a variable.
+
+    Nothing restarts that program until the day ends, unless it crashes.
+    """
+    UPDATE = "update"
+    """An update of the service that crashes the program, and then a good rotation in stages."""
+
+
+OPENINGS = (Step.REGRET, Step.TYPED, Step.LATE, Step.SLOW, Step.VARIABLES, Step.UPDATE)
+"""The steps that differ most when the program still works. They also begin days of their own."""
 
 
 class Setup(NamedTuple):
@@ -49,6 +70,10 @@ class Setup(NamedTuple):
     @property
     def has_check(self) -> bool:
         return self.check == "checked"
+
+    def allows(self, step: Step) -> bool:
+        """Return False for the steps that differ from `good` only where passwords are revoked."""
+        return self.has_hook or step not in {Step.SLOW, Step.VARIABLES}
 
     def __str__(self) -> str:
         return "/".join(map(str, self))
@@ -85,7 +110,12 @@ class Day(NamedTuple):
 
 
 def list_days(further_steps: int) -> Iterator[Day]:
-    """Yield every day of a bad rotation and up to `further_steps` more, the shortest first."""
+    """Yield every day of a bad rotation and up to `further_steps` more, the shortest first.
+
+    In each of these days, one of `OPENINGS` also takes the place of the first two steps.
+    """
     for length, setup in itertools.product(range(further_steps + 1), SETUPS):
-        for steps in itertools.product(Step, repeat=length):
+        for steps in itertools.product(filter(setup.allows, Step), repeat=length):
             yield Day(setup, (Step.BAD, *steps))
+            if steps and steps[0] in OPENINGS:
+                yield Day(setup, steps)

@@ -23,6 +23,15 @@ DAYS = (
     "single/unchecked/1 bad bad",
     "single/checked/1 bad period",
     "several/unchecked/2 bad node good",
+    "no-hook/unchecked/1 bad repeat rollback",
+    "no-hook/unchecked/1 bad urgent typed",
+    "no-hook/unchecked/1 late bad",
+    "no-hook/unchecked/1 update",
+    "several/unchecked/1 regret",
+    "several/unchecked/1 typed",
+    "several/unchecked/1 slow",
+    "several/unchecked/1 variables good",
+    "single/unchecked/1 variables",
 )
 
 
