@@ -28,6 +28,7 @@ REASONS = {
         "must be rotated|must still be revoked|was not revoked",
         "missing: ",
         "without the last change",
+        "until the root key is replaced, which waits for",
         "the schedule of key .* is suspended",
         "tolerate no failure|no context is current",
     ),
@@ -40,7 +41,6 @@ REASONS = {
     ),
     "an application can be locked out by what the command has done": (
         "stored data may depend",
-        "was revoked, so logins with it fail",
         "rotations no longer call hook",
         "certificates that last less than ten minutes",
         "replace its copies and exported bundles|until you too have renewed",

@@ -33,6 +33,9 @@ TIMING_FIELDS: Final = frozenset({
 })  # fmt: skip
 """The fields whose values depend on timing, and so differ between runs."""
 
+REMOVED_FIELDS: Final = frozenset({"hook_not_called"})
+"""The fields that were removed on purpose. The changelog has an upgrade step for each."""
+
 RAISED_DEFAULT: Final = ("keep", 1, 10)
 """A field with its old and its new default, which is a change that the upgrade steps announce."""
 
@@ -59,7 +62,8 @@ def find_regressions(
     if isinstance(before, dict):
         for key, value in _without_ended_tokens(before).items():
             if not isinstance(now, dict) or key not in now:
-                yield f"{at}.{key} is gone"
+                if key not in REMOVED_FIELDS:
+                    yield f"{at}.{key} is gone"
             elif key in ANY_LENGTH:
                 yield from find_regressions(
                     value[: len(now[key]) or 1], now[key], free, f"{at}.{key}"

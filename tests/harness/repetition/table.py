@@ -24,7 +24,7 @@ SIMULATED = {
         steps.write_file("next", "another value"),
         Unchanged("secret rotate db next"),
         ActsAgain("secret rollback db"),
-        Refused("secret rollback db --to 2", "already primary"),
+        Refused("secret rollback db --to 1", "already primary"),
         Unchanged("secret label db a=b c=d"),
         Unchanged("secret label db --remove a"),
         Unchanged("secret update db --keep 9 --overlap 10m --owner-decides"),

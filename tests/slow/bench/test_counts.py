@@ -188,7 +188,7 @@ async def test_rotation_needs_at_most_three_transactions_and_two_messages(
     assert counts.reads == 0
     assert counts.operations <= 12
     assert counts.sealed <= 12
-    assert counts.opened <= 1, "the value, and nothing that was sealed here"
+    assert counts.opened <= 2, "the old and the new value, and nothing else that was sealed here"
     assert [type(message) for message in sent] == [wire.Values, wire.Delta]
     assert sum(len(wire.encode(message)) for message in sent) <= len(VALUE) + 1_600
     assert counts.work <= 2_100
@@ -206,7 +206,7 @@ async def test_rotating_a_secret_on_100_nodes_needs_at_most_seven_transactions(
     assert counts.barriers <= 5
     assert counts.operations <= 25, "four a node if each had records of its own"
     assert counts.sealed <= 25
-    assert counts.opened <= count, "each session opens the value for itself"
+    assert counts.opened <= count + 1, "the old value once, and the new one in each session"
     assert counts.written_bytes <= 750 * count
     assert counts.work <= 770 * count, "sessions also check policies, restrictions, holds, claims"
 

@@ -170,7 +170,7 @@ def test_suggested_fix_replaces_a_restored_password_that_was_revoked_after_the_b
 
 def test_suggested_fix_resumes_delivery_if_node_and_store_disagree_on_a_secret_version(site):
     revert_rotation(site)
-    site.admin.run_ok("secret rotate db --detach", b"other bytes")
+    site.admin.run_ok("secret rotate db --already-set --detach", b"other bytes")
     site.node.start()
     site.wait(10)
     admit_node(site)

@@ -315,8 +315,8 @@ def test_disk_snapshot_restore_is_detected_even_if_the_clock_was_also_set_back(s
 
 def test_rebooted_node_gets_no_secrets_after_a_disk_snapshot_restore_until_readmitted(site):
     snapshot = Snapshot(site.cluster)
-    for _ in range(10):
-        site.type("secret rotate db -", b"lost")
+    for number in range(10):
+        site.type("secret rotate db -", b"lost %d" % number)
     site.node.stop()
     shutil.rmtree(site.node.mount("web"))
     site.revert(snapshot)
