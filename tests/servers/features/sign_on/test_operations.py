@@ -251,6 +251,12 @@ async def test_removing_the_provider_ends_all_logins_and_their_tokens_for_good(
 @pytest.mark.control("T-233", without="cluster/control/callers.py::has_lost_provider")
 async def test_login_outlives_its_provider_without_the_check(cluster, monkeypatch) -> None:
     await cluster.connect(admin_group="root")
+    ann = await sign_on_with_token(cluster, "ann")
+    await cluster.sign_on.remove(cluster.context())
+    with pytest.raises(Unauthenticated):
+        authenticate(cluster, ann)
+    assert count_tokens(cluster) == 0
+    await cluster.connect(admin_group="root")
     bob = await sign_on_with_token(cluster, "bob")
     monkeypatch.setattr(callers, "has_lost_provider", lambda *_: False)
     await cluster.sign_on.remove(cluster.context())

@@ -93,6 +93,7 @@ async def test_removed_admin_enrols_a_new_admin_without_the_check(lab, monkeypat
     await add_bob(lab)
     token = await create_token(lab, "operator")
     await lab.operators.remove(lab.context(), "bob")
+    assert not await works(lab, token, "operator")
     monkeypatch.setattr(token_creators, "has_ended", lambda *_: False)
     assert await works(lab, token, "operator")
 
