@@ -62,8 +62,7 @@ def find_regressions(
     if isinstance(before, dict):
         for key, value in _without_ended_tokens(before).items():
             if not isinstance(now, dict) or key not in now:
-                if key not in REMOVED_FIELDS:
-                    yield f"{at}.{key} is gone"
+                yield from [] if key in REMOVED_FIELDS else [f"{at}.{key} is gone"]
             elif key in ANY_LENGTH:
                 yield from find_regressions(
                     value[: len(now[key]) or 1], now[key], free, f"{at}.{key}"
