@@ -36,8 +36,8 @@ TIMING_FIELDS: Final = frozenset({
 REMOVED_FIELDS: Final = frozenset({"hook_not_called"})
 """The fields that were removed on purpose. The changelog has an upgrade step for each."""
 
-RAISED_DEFAULT: Final = ("keep", 1, 10)
-"""A field with its old and its new default, which is a change that the upgrade steps announce."""
+CHANGED_DEFAULTS: Final = (("keep", 1, 10), ("closed", False, True))
+"""Fields with their old and their new default. The upgrade steps announce each change."""
 
 REMOVED_ADMIN: Final = "/operator/leaver"
 """The admin whom the story removes. An upgrade ends their token, as the upgrade steps announce."""
@@ -69,7 +69,7 @@ def find_regressions(
                 )
             elif key == "waiting" and isinstance(value, str):  # a sentence; elsewhere it is a list
                 yield from find_regressions(bool(value), bool(now[key]), free, f"{at}.{key}")
-            elif not _is_free(key, at, free) and (key, value, now[key]) != RAISED_DEFAULT:
+            elif not _is_free(key, at, free) and (key, value, now[key]) not in CHANGED_DEFAULTS:
                 yield from find_regressions(value, now[key], free, f"{at}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
         for number, value in enumerate(before):
