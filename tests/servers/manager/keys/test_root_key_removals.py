@@ -142,11 +142,15 @@ async def test_withdrawn_unlock_key_and_old_seal_file_do_not_open_the_later_stor
 async def test_old_seal_file_would_open_the_later_store_if_a_removal_started_no_rotation(
     site, monkeypatch
 ):
+    async def opens_after_removal(name):
+        old = await site.add_key(name)
+        await site.remove_key(name)
+        await advance_rotation(site.manager)
+        return await site.is_opened_by(old)
+
+    assert not await opens_after_removal("ann")
     monkeypatch.setattr(keys, "with_new_rotation", lambda _view, cluster, **_: cluster)
-    bob = await site.add_key("bob")
-    await site.remove_key("bob")
-    await advance_rotation(site.manager)
-    assert await site.is_opened_by(bob)
+    assert await opens_after_removal("bob")
 
 
 @pytest.mark.parametrize("waits", [False, True])
