@@ -108,7 +108,9 @@ async def test_only_the_surviving_manager_serves_after_a_quorum_recovery(
         assert "switching to the new engine" in messages
         assert _read_value(manager) == b"kept"
         store = manager.serving().store
-        assert store.cluster.root_rotation is not None or store.cluster.root_key_at, "a new root key"
+        assert store.cluster.root_rotation is not None or store.cluster.root_key_at, (
+            "a new root key"
+        )
         assert store.incarnation.counter > two.before.counter
         assert store.incarnation.unique != two.before.unique
         assert store.cluster.first_version > 1, "the lost members may have given out version 2"
