@@ -103,7 +103,7 @@ class UseCases:
             refusals=refusals,
             requests=requests,
             secrets=Secrets(requests, entropy),
-            versions=SecretVersions(requests, entropy),
+            versions=SecretVersions(requests, entropy, hooks.has_one_password),
             configs=Configs(requests, entropy),
             services=Services(requests, entropy),
             nodes=nodes,

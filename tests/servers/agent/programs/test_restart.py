@@ -240,7 +240,9 @@ def test_exec_never_restarts_its_program_with_the_secrets_of_a_different_service
     assert run_while_replaced(tmp_path / "b") == (0, [b"one", b"of another service"])
 
 
-def test_exec_pings_systemd_watchdog_only_while_program_restarts(tmp_path, monkeypatch):
+def test_exec_pings_systemd_watchdog_only_while_program_restarts(
+    tmp_path, tmp_path_factory, monkeypatch
+):
     fed = {}
 
     def note(phase):
@@ -279,6 +281,6 @@ def test_exec_pings_systemd_watchdog_only_while_program_restarts(tmp_path, monke
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{systemd.getsockname()[1:].decode()}")
         monkeypatch.setenv("WATCHDOG_USEC", "8000000")
         launch = Launch(tmp_path, tmp_path, 1, 1, ("program",))
-        (run_dir := tmp_path / ".run").mkdir()
+        run_dir = tmp_path_factory.mktemp("run")
         restart.run_restarting(launch, run, StartRecord(run_dir, {}, "program"), is_unisolated=True)
     assert [phase for phase in fed if fed[phase]] == ["stopping", "failed", "starting"]

@@ -3,7 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.rules.rotations import holders, reports, revocations
+from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.holders import MAX_HELD, UNKNOWN_VERSION
 from strongroom.cluster.protocol.notices import RESTARTING, SIGNAL_WAITS
@@ -197,6 +199,16 @@ async def test_only_password_is_replaced_under_a_holder_if_it_has_leaked(rotatin
     await rotating.start(generator="password", overlap_s=0.0 if reason == "urgent" else None)
     await rotating.carry_out()
     assert is_revoked(rotating)
+
+
+async def test_rollback_to_the_only_password_is_refused_while_its_revocation_waits(rotating):
+    lab = rotating.control
+    await rotate(rotating, RESTARTING)
+    await report(rotating, RESTARTING, after_s=3600)
+    versions = SecretVersions(lab.requests, lab.entropy, lambda _hook: True)
+    with pytest.raises(Conflict):
+        await versions.rollback(lab.context(), "db", Rollback())
+    await lab.versions.rollback(lab.context(), "db", Rollback())  # with a second password
 
 
 async def test_schedule_that_would_lock_a_holder_out_waits_and_is_reported(rotating, one_password):
