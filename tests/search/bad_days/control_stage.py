@@ -15,6 +15,7 @@ import msgspec
 from strongroom.cluster.control.duties.rotations import RotationDuty
 from strongroom.cluster.control.operations.rollouts import RolloutActions
 from strongroom.cluster.control.operations.scheduled import Scheduled
+from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.rotations import reports
 from strongroom.cluster.dispatcher.receipts import to_stored_held
@@ -57,6 +58,7 @@ class ControlStage(Stage):
         self._complete = asyncio.get_running_loop().run_until_complete
         self._scheduled = Scheduled(lab.requests, lab.entropy, self.database)
         self._rotations = RotationDuty(lab.holder(), lab.entropy, self.database)
+        self._versions = SecretVersions(lab.requests, lab.entropy, self.database.has_one_password)
         self._placement = lab.duty()
         self._nodes: dict[NodeId, Node] = {}
         self._deliveries = 0
@@ -140,9 +142,9 @@ class ControlStage(Stage):
             case ["secret", "rotate", name, source, *flags]:
                 return self._rotate(name, value if source == "FILE" else None, flags)
             case ["secret", "rollback", name]:
-                return lab.versions.rollback(context, name, Rollback())
+                return self._versions.rollback(context, name, Rollback())
             case ["secret", "rollback", name, "--to", version]:
-                return lab.versions.rollback(context, name, Rollback(version=int(version)))
+                return self._versions.rollback(context, name, Rollback(version=int(version)))
             case ["service", "update", name, "--secret-add", secret]:
                 return lab.services.update(context, name, self._draft_service(secret))
             case ["service", "rollback", name]:

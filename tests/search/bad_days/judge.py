@@ -196,7 +196,10 @@ class Judge:
         on = step in self._stopped
         self._stopped ^= {step}
         if step is Step.PROGRAM:
-            is_watched = self._day.setup.has_check or self._day.setup.nodes > 1
+            # A check proves nothing about a value that the program has not read.
+            is_outdated = self._stage.ask_programs()[0] != self._stage.read_files()[0]
+            is_checked = self._day.setup.has_check and not (is_outdated and self._program)
+            is_watched = is_checked or self._day.setup.nodes > 1
             # The hook with a single password may have locked a slow program out.
             is_running = all(self._stage.ask_programs()) if self._program else self._all_work()
             self._is_stop_unnoticed = is_running and not is_watched

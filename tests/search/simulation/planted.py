@@ -48,6 +48,11 @@ BUGS: Final = {
                 "return Uptake.RESTARTING",
                 "return Uptake.COMPLETE",
             ),
+            (
+                "cluster/control/rules/rotations/holders.py",
+                "return any(list_holders(view, secret, number))",
+                "return False",
+            ),
         ),
     ),
     # Rights.

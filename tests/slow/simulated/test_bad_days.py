@@ -29,7 +29,8 @@ DAYS = (
     "no-hook/unchecked/1 update",
     "several/unchecked/1 regret",
     "several/unchecked/1 typed",
-    "several/unchecked/1 slow",
+    "several/unchecked/1 slow bad",
+    "single/unchecked/1 slow rollback",
     "several/unchecked/1 variables good",
     "single/unchecked/1 variables",
 )
