@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations.enrolment import Enrolment
 from strongroom.cluster.control.operations.managers import ManagerAddresses
@@ -135,7 +136,7 @@ async def test_ca_rotation_does_not_wait_for_removed_members(rotation: Rotation)
     await rotation.authorities.rotate(lab.context(), CONTROL)
     await rotation.renew_manager()
     await lab.nodes.remove(lab.context(), "n1")
-    await lab.operators.remove(lab.context(), "ada")
+    await lab.operators.remove(lab.context(LOCAL_ROOT), "ada")
     assert rotation.list_awaited_kinds() == []
 
 

@@ -176,8 +176,8 @@ async def test_rotation_is_refused_if_too_many_old_versions_are_still_in_their_o
     lab: ControlLab,
 ):
     await lab.create_secret("db", b"1", keep=1)
-    for _ in range(MAX_ACTIVE):
-        await rotate(lab, b"x", OVERLAP)
+    for number in range(MAX_ACTIVE):
+        await rotate(lab, b"x%d" % number, OVERLAP)
     with pytest.raises(Conflict, match="wait until an overlap ends"):
         await rotate(lab, b"y")
     assert get_version_states(lab)[MAX_ACTIVE + 1] == "primary"
