@@ -73,10 +73,10 @@ class Judge:
         self._findings = stage.list_findings()
         self._was_valid = {FIRST}
         self._is_cause_hidden = False
-        """Whether the bad update has met a failed rotation, or has not broken a program at once."""
+        """Whether the bad update has met another trouble, or has not broken a program at once."""
         self._was_held: set[str] = set()
         """The replaced values that the first node's program had kept when a step ended."""
-        self._is_stop_unnoticed = False
+        self._is_stop_unnoticed = self._was_crash_too_late = False
         self._was_replaced_unnoticed = False
         """Whether a value was replaced while nobody knew that the only program was stopped."""
 
@@ -149,7 +149,8 @@ class Judge:
                 self._restart_program()
                 self._rotate(is_good=True)
             case Step.UPDATE:
-                was_calm = self._all_work() and not self._reports("rollout_paused")
+                is_changing = self._reports("rollout_paused") or bool(self._program)
+                was_calm = self._all_work() and not is_changing
                 was_calm |= self._stage.has_bad_update()  # then this one changes nothing
                 self._type("service update web --secret-add extra")
                 self._observe()
@@ -202,7 +203,10 @@ class Judge:
             is_watched = is_checked or self._day.setup.nodes > 1
             # The hook with a single password may have locked a slow program out.
             is_running = all(self._stage.ask_programs()) if self._program else self._all_work()
-            self._is_stop_unnoticed = is_running and not is_watched
+            is_given_up = (
+                self._was_crash_too_late and is_outdated and "has_variables" in self._program
+            )
+            self._is_stop_unnoticed = (is_running and not is_watched) or is_given_up
             self._stage.switch_program(on=on)
         elif step is Step.NODE:
             self._stage.switch_agent(on=on)
@@ -216,6 +220,7 @@ class Judge:
         self._error = self._stage.run(command, value or next(self._typed_values))
         if ROLLBACK.match(command) and self._stage.open_current_value() != current:
             self._rolled_back.add(current)
+            self._is_cause_hidden |= self._stage.has_bad_update()
         self.trace.append(f"  $ strongroom {command}")
         self.trace += [f"  {line}" for line in self._error.splitlines()]
 
@@ -254,8 +259,9 @@ class Judge:
         )
         self.trace += [f"    {text}" for text in self._describe_findings()]
         is_lost = working and working.isdisjoint(stored.keys() - self._database.revoked)
-        if is_lost and stage.crashes_late and self._day.setup.has_hook:
+        if stage.crashes_late and not working.isdisjoint(self._database.revoked):
             self._last_working.clear()  # the program seemed to work when the hook was called
+            self._was_crash_too_late = True
         elif is_lost:
             self._fail(Claim.KEPT, f"{self._name(working)} is destroyed or revoked")
         self._judge_advised_leaks()
