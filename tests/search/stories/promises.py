@@ -224,7 +224,8 @@ def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator
     if exposed and not (is_marked and any("evicted" in finding for finding in seen.findings)):
         detail = f"an evicted node had the value of version {exposed[0]} of {secret.name}"
         yield Violation("exposure-not-reported", f"{detail}, and status does not say so")
-    if is_marked and not secret.exposed:
+    may_have_leaked = secret.primary in secret.may_have_leaked or secret.may_refuse(secret.value)
+    if is_marked and not (secret.exposed or may_have_leaked):
         yield Violation("false-exposure", f"{secret.name} is marked, but no evicted node had it")
 
 
