@@ -210,8 +210,9 @@ def _has_moved(view: View, service: ServiceRecord, node: NodeRecord) -> bool:
 
 
 def _is_down(view: View, node: NodeRecord) -> bool:
+    """Return whether a node is down, and not just changing to another manager."""
     status = view.node_statuses.get_intact(node.id)
-    return status is None or status.record.state is not NodeState.READY
+    return status is None or status.record.state is NodeState.DOWN
 
 
 def _list_fixed(status: TaskStatusRecord, targets: set[str]) -> Iterator[tuple[Holding, str]]:
