@@ -11,7 +11,11 @@ first, and pass it to `check_write`. Source: docs/design/rotation.md#the-current
 
 import msgspec
 
-from strongroom.cluster.control.operations.exposed_values import ExposedValues, add_exposure_warning
+from strongroom.cluster.control.operations.exposed_values import (
+    ExposedValues,
+    add_exposure_warning,
+    may_have_lost_version,
+)
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import Decision
 from strongroom.cluster.control.rules.recovery.restored import is_new_version
@@ -33,7 +37,8 @@ def is_repeated(store: SealedStore, secret: SecretRecord, value: SecretBytes) ->
     if primary.size != len(value) or primary.revoked is not None:
         return False
     # Nodes may retain a version that a restore has lost, and only a newer version replaces that.
-    if store.cluster.first_version > 1 and not is_new_version(store.view, primary):
+    is_restored = store.cluster.first_version > 1 and not is_new_version(store.view, primary)
+    if is_restored and may_have_lost_version(store.view, secret):
         return False
     try:
         present = store.open_value(SecretId(secret.id), primary.number)

@@ -15,6 +15,7 @@ members have no access (they *wait*) until an operator admits them.
 """
 
 from enum import IntEnum, StrEnum
+from typing import Final
 
 import msgspec
 
@@ -77,6 +78,10 @@ class NodeState(StrEnum):
     UNKNOWN = "unknown"
     READY = "ready"
     DOWN = "down"
+
+
+MAX_LOST_VERSIONS: Final = 100
+"""The maximum number of lost versions that are stored in one node's status record."""
 
 
 class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):

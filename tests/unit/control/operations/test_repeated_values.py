@@ -12,7 +12,8 @@ from strongroom.cluster.protocol.api.secrets import Rollback, VersionTerms
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.secrets import HookCheck, Revoked, value_id
+from strongroom.cluster.store.records.members import LostVersion, NodeState
+from strongroom.cluster.store.records.secrets import HookCheck, Revoked, RotationSchedule, value_id
 from tests.unit.control.lab import DEPLOYER
 from tests.unit.control.operations.rotating import (
     OVERLAP,
@@ -104,13 +105,42 @@ async def test_damaged_value_is_stored_anew(lab, stores):
     assert read_value(lab, 2) == b"first"
 
 
-async def test_value_from_before_a_restore_is_stored_anew_once(lab):
-    """Only a newer version replaces a lost one on the nodes, even if the values are equal."""
+async def restore(lab):
     lab.clock.advance(60)
     now_s = int(lab.clock.now_s())
     cluster = lab.store.cluster
     await lab.write(msgspec.structs.replace(cluster, first_version=99, incarnation_counter=now_s))
-    assert [(await rotate(lab, b"first"))["version"] for _ in range(2)] == [99, 99]
+
+
+@pytest.mark.parametrize(
+    ("state", "lost_names", "version"),
+    [
+        (NodeState.READY, [], 1),
+        (NodeState.READY, ["other"], 1),
+        (NodeState.READY, ["db"], 99),
+        (NodeState.READY, ["other"] * 100, 99),  # the list is cut short
+        (NodeState.UNKNOWN, [], 99),
+        (NodeState.DOWN, [], 99),
+    ],
+)
+async def test_restored_value_is_stored_anew_once_if_a_node_may_have_a_lost_version(
+    lab, state, lost_names, version
+):
+    """Only a newer version replaces a lost one on the nodes, even if the values are equal."""
+    node = await lab.join("n1")
+    await restore(lab)
+    lost = tuple(LostVersion("a" * 26, 9, name) for name in lost_names)
+    await lab.set_node_state(node, state, lost=lost)
+    assert [(await rotate(lab, b"first"))["version"] for _ in range(2)] == [version, version]
+
+
+async def test_restored_password_of_a_hook_is_stored_anew_when_an_admin_confirms_it(lab):
+    """The hook may have changed it since the backup, and `status` warns until a new version."""
+    schedule = RotationSchedule(0, "password", hook="party")
+    await lab.write(msgspec.structs.replace(get_secret(lab), schedule=schedule))
+    await restore(lab)
+    done = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"first"), already_set=True)
+    assert done.body["version"] == 99
 
 
 @pytest.mark.threat("T-176")
