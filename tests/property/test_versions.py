@@ -52,10 +52,15 @@ class Versions(RuleBasedStateMachine):
         self.pinned: set[int] = set()
         self.retired: set[int] = set()
         self.given = {1}
+        self.history: list[int] = []
+        """Like `left`, but with an entry for each time that a version was replaced."""
+        self.ranks: dict[int, tuple[int, int]] = {}
+        """The retired versions with the highest ranks retain their values."""
 
     def _demote_primary(self, overlap_s: float | None) -> None:
         self.left = [number for number in self.left if number != self.primary]
         self.left.append(self.primary)
+        self.history.append(self.primary)
         self.promised[self.primary] = self.now_s + (overlap_s or 0.0)
 
     def _version(self, number: int) -> SecretVersion:
@@ -130,9 +135,12 @@ class Versions(RuleBasedStateMachine):
             for number in self.left
             if number not in self.pinned | self.retired and self.promised[number] <= self.now_s
         }
+        turns = {number: turn for turn, number in enumerate(self.history)}
+        for number in due:
+            self.ranks[number] = max(turns[n] for n in {number, *self.retired}), turns[number]
         self.retired |= due
         kept = self.secret.keep if keep is None else keep
-        order = [n for n in self.left if n in self.retired & self.values]
+        order = sorted(self.retired & self.values, key=self.ranks.__getitem__)
         gone = set(order[: max(0, len(order) - kept)])
         self.values -= gone
         assert after.record is self.secret or keep is not None or may_retire(self.secret)
@@ -210,3 +218,15 @@ def test_secret_can_be_rolled_back_after_its_version_history_was_truncated() -> 
             check()
     machine.roll_back()
     assert VersionNumber(machine.primary) == 3 * MAX_DESTROYED_VERSIONS
+
+
+def test_value_that_was_pinned_until_now_outlasts_those_that_retired_before_it() -> None:
+    secret = Versions().secret
+    for turn in range(1, 7):
+        secret = retire_due(rotated(secret, 1, turn, "admin"), turn, {1}, keep=3).record
+    kept = []
+    for turn in range(7, 10):
+        secret = retire_due(secret, turn, (), keep=3).record
+        kept.append([v.number for v in secret.versions if v.left_turn and not v.destroyed])
+        secret = rotated(secret, 1, turn, "admin")
+    assert kept == [[1, 5, 6], [1, 6, 7], [6, 7, 8]]

@@ -1,6 +1,7 @@
 """`strongroom service`: defines which services get which secrets and configs, on which nodes."""
 
 from argparse import Namespace
+from collections.abc import Iterator
 from contextlib import suppress
 
 from strongroom.cluster.cli.delivery.rollout import change_of, follow
@@ -17,13 +18,18 @@ from strongroom.cluster.cli.shared.bulk import add_filter, for_each, matches
 from strongroom.cluster.cli.shared.features import add_feature_verbs
 from strongroom.cluster.cli.shared.inspecting import inspect_each
 from strongroom.cluster.client import layouts, output
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns
 from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.protocol.api import services as api
 from strongroom.cluster.protocol.api.previews import ServicePlan, preview_service
 from strongroom.cluster.protocol.dev_paths import SECRETS, get_dev_directory
-from strongroom.cluster.protocol.errors import IntegrityError, NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    ClusterError,
+    IntegrityError,
+    NotFound,
+    PermissionDenied,
+)
 from strongroom.cluster.protocol.service_ids import IdRange
 
 
@@ -231,11 +237,31 @@ def _remove(args: Namespace) -> int:
             if service.get("tasks_running"):
                 loss = "its files are erased, also for programs that still run"
                 changes.print_changes(args, [loss])
+            if changes.is_wanted(args):
+                changes.print_changes(args, list(_describe_old_pins(connection, service)))
             flags = list_create_flags(service["spec"])
             changes.print_undo(args, ("service", "create", name, *flags))
         warn_of_retained_files(connection, name)
 
     return for_each(args.names, remove)
+
+
+def _describe_old_pins(connection: Connection, service: api.Service) -> Iterator[str]:
+    """Yield a line for each pin of a removed `service` that `service create` may now refuse."""
+    from strongroom.cluster.protocol.api.secrets import inspect_secret
+
+    references = (file for file in service["spec"]["references"] if not file.get("config"))
+    pins = ((file["source"], str(file["version"])) for file in references)
+    for name, number in dict.fromkeys(pin for pin in pins if pin[1].isdecimal()):
+        primary = ""
+        with suppress(ClusterError):  # the service is gone, and its undo must still be printed
+            versions = connection.send(inspect_secret(name))["versions"]
+            primary = next(str(row["number"]) for row in versions if row["state"] == "primary")
+        if number != primary:
+            yield (
+                f"it pinned version {number} of secret {name}; once that retires, the undo works "
+                f"only without `version={number}`; see docs/how-to/undo.md#a-removed-service"
+            )
 
 
 def _ids(args: Namespace) -> None:

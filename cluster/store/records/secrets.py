@@ -183,6 +183,8 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether an urgent rotation followed this version. Nothing clears the mark."""
     leaked_digest: LeakedDigest | None = None
     """Recognises a leaked value if it is stored again, even after this version is destroyed."""
+    outlasted_turn: int = 0
+    """If later versions retired before this one, as with a pin, their highest `left_turn`."""
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):

@@ -120,6 +120,19 @@ def test_removed_service_is_created_again_by_the_command_that_rm_printed(machine
     assert json.loads(machine.ok(inspect))["spec"] == spec
 
 
+def test_removed_service_gets_its_pin_of_a_retired_version_back(machine: Machine) -> None:
+    back, create, forward = read_page_commands("undo#a-removed-service")
+    type_command(machine, create)
+    machine.ok("strongroom secret rotate db", b"new")
+    assert "undo.md#a-removed-service" in machine.ok("strongroom service rm old 2>&1")
+    versions = "strongroom secret versions db"
+    wait_until(lambda: "retired" in machine.ok(versions), "the pinned version has retired")
+    type_commands(machine, [back, create, forward])
+    wait_for_file(machine, b"new")
+    assert machine.ok(f"cat {FILE.replace('web', 'old')}") == "good"
+    machine.ok("strongroom service rm old")
+
+
 def test_wrong_update_label_and_drain_are_undone(machine: Machine) -> None:
     rollback, node_log, node_label, secret_log, secret_label, activate = read_page_commands(
         "undo#a-wrong-update-label-or-drain"

@@ -73,7 +73,8 @@ EXCLUDED_FIELDS = {
         "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
         "RotationSchedule": "next_at",
         "SecretRecord": "next_number other_passwords keep_is_default",
-        "SecretVersion": "warned left_turn taken_back has_failed leaked leaked_digest",
+        "SecretVersion": "warned left_turn taken_back has_failed leaked leaked_digest "
+        "outlasted_turn",
         "ServiceRecord": "spec_number previous_result kept_spec_number is_restored",
         "ServiceSpec": "own_ids",
     },
