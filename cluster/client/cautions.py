@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.plurals import counted
 
 
 def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
-    """Warn if an evicted node knows the value of the new primary version."""
+    """Warn if the value of the new primary version has leaked, or an evicted node knows it."""
     if holder := response.get("exposed_by"):
         known = f"node {holder} had when it was evicted"
         if holder == FORMER_MANAGER:
@@ -25,6 +25,17 @@ def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
         yield (
             f"secret {response.get('name')} must still be rotated: this is the same value that "
             f"{known}; give it a new one"
+        )
+    elif reason := response.get("must_rotate"):
+        yield f"secret {response.get('name')} {reason}"
+
+
+def of_urgent_repetition(response: secrets.SecretRotated, overlap_s: float | None) -> Iterator[str]:
+    """Warn if an urgent rotation had the current value, which may be the leaked one by mistake."""
+    if response.get("unchanged") and overlap_s == 0:
+        yield (
+            f"the value of secret {response['name']} was not replaced; if it has leaked, rotate "
+            "again with a new one"
         )
 
 

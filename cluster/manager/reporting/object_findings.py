@@ -30,6 +30,7 @@ from strongroom.cluster.control.rules.rotations.schedules import (
     is_rotated_by_hand,
 )
 from strongroom.cluster.control.rules.secrets import leaks
+from strongroom.cluster.control.rules.secrets.versions import has_leaked
 from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.manager.reporting import undo_advice
@@ -150,6 +151,8 @@ def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
     why = "a node that held them was evicted"
     if view.cluster[CLUSTER_ID].record.former_authorities:
         why = f"the cluster's old keys can decrypt them, or {why}"
+    if any(secret.primary.leaked for secret in visible[MAX_NAMED:]):
+        why = f"their values have leaked, or {why}"
     yield from _count_rest(
         Code.SECRET_EXPOSED,
         f"secrets to rotate because {why}",
@@ -516,10 +519,7 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
     It suggests a rotation only if that version is the primary. Older versions have been replaced
     already.
     """
-    is_primary_exposed = any(
-        version.state is VersionState.PRIMARY and version.exposed_at is not None
-        for version in secret.versions
-    )
+    is_primary_exposed = has_leaked(secret.primary)
     separator = " " if is_primary_exposed else ": "
     entries = exposed_parts.find_entries(view, secret) if is_primary_exposed else []
     finding = findings.unhealthy(

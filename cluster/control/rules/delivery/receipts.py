@@ -156,14 +156,16 @@ def must_rotate(secret: secrets.SecretRecord) -> str:
     """Return a warning that says why `secret` must be rotated, or "" if all is well.
 
     There is a warning if an exposed version may still work. If the primary version is not exposed,
-    the warning only asks to retire the exposed versions.
+    the warning only asks to retire the exposed versions. A leaked primary version has one too.
     """
+    caution = f"; {read_once.ENCRYPT_FIRST}" if read_once.is_key(secret.labels) else ""
+    if secret.primary.leaked and secret.primary.exposed_at is None:
+        return f"must be rotated: its value counts as leaked after an urgent rotation{caution}"
     exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
     why = _describe_exposure({version.exposed_by for version in exposed})
     if any(version.state is secrets.VersionState.PRIMARY for version in exposed):
-        caution = f"; {read_once.ENCRYPT_FIRST}" if read_once.is_key(secret.labels) else ""
         return f"must be rotated: {why}{caution}"
     numbers = ", ".join(str(version.number) for version in exposed)
     return f"version {numbers} must be retired: {why}"
