@@ -31,6 +31,8 @@ class ClusterError(Exception):
     default_message: ClassVar[str] = "the request failed; see the manager's log"
     audit_detail = ""
     """If set, this error hides a denial of rights. The audit log records it, with this detail."""
+    answers_only_attempt = False
+    """Set by a client if no earlier attempt of the refused request may still take effect."""
 
     def __init__(self, message: str | None = None) -> None:
         super().__init__(message or self.default_message)

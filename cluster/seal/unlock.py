@@ -30,7 +30,6 @@ managers write format 2, with a slot for each key. Writing such a slot needs onl
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -39,6 +38,7 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.keys import UnlockKeyDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
+from strongroom.cluster.protocol.key_checks import MOST_KEYS
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal import aead, offline_key
@@ -56,8 +56,6 @@ _BODY_INFO = b"strongroom seal file body 1"
 _VERIFIER_INFO = b"strongroom unlock verifier 1"
 _PRIVATE_INFO = b"strongroom unlock x25519 1"
 
-MOST_KEYS: Final = 32
-"""The maximum number of unlock keys that a cluster can have."""
 _HEADER_2 = _MAGIC + (2).to_bytes(2)
 _HEADERS = (_HEADER, _HEADER_2)
 _SLOT_PURPOSE = "strongroom seal file slot 2"

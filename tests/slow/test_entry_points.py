@@ -86,6 +86,9 @@ def interrupt(manager):
             return wait_for_exit(process)
 
     manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 2, "rollout": "r"}))
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": []}))
+    no_keys = {"unlock_keys": [], "waiting": [], "self_unlocking": []}
+    manager.on("GET /v1/unlock-keys", (200, no_keys))
     for request in (
         "GET /v1/nodes",
         "GET /v1/rollouts/r",

@@ -1,5 +1,6 @@
 """A new key reaches no log, and the last unlock key is not replaced by one that nobody has."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -31,6 +32,7 @@ def offer_keys(manager, *names, removed=()):
     manager.on("GET /v1/unlock-keys", (200, listed))
     manager.on("POST /v1/unlock-keys/first/rotate", (200, {"name": "first", "id": "new"}))
     manager.on("PUT /v1/unlock-keys/bob", (201, {"name": "bob", "id": "new"}))
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": []}))
     manager.on("POST /v1/recovery-keys", (201, {"id": "new"}))
 
 
@@ -100,10 +102,11 @@ def test_last_unlock_key_is_not_rotated_into_a_pipe(manager, removed):
     assert list_changes(manager) == []
 
 
+@pytest.mark.parametrize("flag", ["", "-q", "--format json"])
 @pytest.mark.parametrize("words", ["add bob", "rotate first"])
-def test_pipe_gets_the_new_unlock_key_and_nothing_else(manager, words):
+def test_pipe_gets_the_new_unlock_key_and_nothing_else(manager, words, flag):
     offer_keys(manager, "first", "second")
-    done = run_in_script(f"{STRONGROOM} key unlock {words} --output -")
+    done = run_in_script(f"{STRONGROOM} key unlock {words} --output - {flag}")
     (key,) = done.stdout.splitlines()
     assert list_changes(manager) == [compute_public_part(key)]
 
@@ -132,4 +135,65 @@ def test_last_unlock_key_stays_if_another_key_is_pasted(manager):
     other = UnlockKey(SecretBytes(bytes(32))).text().reveal().decode()
     offer_keys(manager, "first")
     assert run_on_terminal(ROTATE, copy=lambda _: other).code == 1
+    assert list_changes(manager) == []
+
+
+CREATIONS = ["key unlock add bob", "key unlock rotate first", "backup key create"]
+
+
+def assert_no_key_is_made(manager, capsys, path, words):
+    for output in ("-", str(path)):
+        assert main([*words.split(), "--output", output]) != 0
+    assert capsys.readouterr().out == ""
+    assert not path.exists()
+    assert list_changes(manager) == []
+
+
+@pytest.mark.parametrize(
+    ("words", "names"),
+    [
+        ("key unlock add bob", ["first", "bob"]),
+        ("key unlock add b/b", ["first"]),
+        ("key unlock add bob", [f"key-{number}" for number in range(32)]),
+        ("key unlock rotate bob", ["first", "second"]),
+        ("backup key create", ["first"]),
+    ],
+    ids=["taken", "bad-name", "no-room", "absent", "no-room-for-recovery-key"],
+)
+def test_creation_that_must_fail_emits_no_key(manager, capsys, tmp_path, words, names):
+    offer_keys(manager, *names)
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": [{"id": "k"}] * 8}))
+    assert_no_key_is_made(manager, capsys, tmp_path / "key", words)
+
+
+@pytest.mark.parametrize("words", CREATIONS)
+def test_auditor_gets_no_key(manager, capsys, tmp_path, files, context, words):
+    offer_keys(manager, "first", "second")
+    files.save(context._replace(role="auditor"))
+    assert_no_key_is_made(manager, capsys, tmp_path / "key", words)
+
+
+@pytest.mark.parametrize("words", CREATIONS)
+@pytest.mark.parametrize("is_certain", [True, False])
+def test_key_file_is_removed_only_after_a_certain_refusal(manager, tmp_path, words, is_certain):
+    offer_keys(manager, "first", "second")
+    unknown = (503, {"code": "outcome_unknown", "message": "no reply", "retryable": True})
+    refusal = (409, {"code": "conflict", "message": "no", "retryable": False})
+    for route in ("PUT /v1/unlock-keys/bob", "POST /v1/unlock-keys/first/rotate"):
+        manager.on(route, *([] if is_certain else [unknown]), refusal)
+    manager.on("POST /v1/recovery-keys", *([] if is_certain else [unknown]), refusal)
+    assert main([*words.split(), "--output", str(tmp_path / "key")]) == 1
+    assert (tmp_path / "key").exists() is not is_certain
+
+
+@pytest.mark.parametrize("words", CREATIONS)
+def test_closed_pipe_is_reported_and_changes_nothing(manager, words):
+    offer_keys(manager, "first", "second")
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "w") as pipe:
+        command = [STRONGROOM, *words.split(), "--output", "-"]
+        done = subprocess.run(command, stdout=pipe, stderr=subprocess.PIPE, text=True, check=False)
+    assert done.returncode == 1
+    assert "nothing was changed" in done.stderr
     assert list_changes(manager) == []

@@ -5,6 +5,7 @@ the unlock key or a recovery key.
 """
 
 from argparse import Namespace
+from collections.abc import Callable
 from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -20,6 +21,7 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.checked import present
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.key_checks import check_room_for_recovery_key
 from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -188,7 +190,9 @@ def _add_key_verbs(verbs: arguments.Verbs) -> None:
         "rm",
         help="remove a recovery key",
         description="The root key is replaced too, so the key cannot decrypt later backups or "
-        "values. It still decrypts earlier backups. If the key was stolen, delete those.",
+        "values. A manager that is down delays that until it is running and unlocked again; "
+        "`status --check` fails meanwhile. The key still decrypts earlier backups. If it was "
+        "stolen, delete those.",
     )
     rm.add_argument("id", metavar="ID", help="the recovery key's id, from `backup key ls`")
     arguments.set_api_handler(rm, _remove_key)
@@ -347,6 +351,15 @@ def _format_time(unix_s: float) -> str:
 
 
 def _restore(args: Namespace) -> None:
+    from strongroom.cluster.client.credentials import reserving_pipe
+
+    has_new_key = args.recovery_key_file is not None or args.new_authorities
+    _check_new_key_flag(args, has_new_key=has_new_key)
+    with reserving_pipe(args.new_unlock_key_file) as show_key:
+        _restore_store(args, show_key)
+
+
+def _restore_store(args: Namespace, show_key: Callable[[SecretBytes], None]) -> None:
     from contextlib import nullcontext
 
     from strongroom.cluster.cli.backups.backup_input import backup_files, check_standard_input
@@ -363,15 +376,13 @@ def _restore(args: Namespace) -> None:
         credential_text,
         read_credential,
         read_unlock_key,
-        show_once,
         signing_request,
     )
     from strongroom.cluster.client.enrolment import keep
     from strongroom.cluster.protocol.api import admin
 
     recovery = args.recovery_key_file is not None
-    has_new_key = recovery or args.new_authorities
-    _check_new_key_flag(args, has_new_key=has_new_key)
+    has_new_key = args.new_unlock_key_file is not None
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
@@ -391,7 +402,7 @@ def _restore(args: Namespace) -> None:
         if has_new_key:
             request = admin.generate_unlock_key(engine=args.engine)
             unlock_key = admin_socket.send(args.admin_socket, request)["unlock_key"]
-            keep_key = show_once if reserved is None else reserved.write
+            keep_key = show_key if reserved is None else reserved.write
             keep_key(SecretBytes(unlock_key.encode()))
     key_pem = files.pending_key(name)
     body = admin.RestoreRequest(
@@ -450,23 +461,25 @@ def _show_step(step: str) -> None:
 
 def _create_key(args: Namespace) -> None:
     from strongroom.cluster.backup.keys import RecoveryKey
-    from strongroom.cluster.client.credentials import advise_moving_key, keep_new_key
+    from strongroom.cluster.client import credentials
     from strongroom.cluster.host.system import Entropy
 
     connection = connect(args)
+
+    def check() -> None:
+        credentials.check_may_create_key(connection.context.role)
+        check_room_for_recovery_key(len(connection.send(api.list_recovery_keys())["recovery_keys"]))
+
     key = RecoveryKey.generate(Entropy())
-    keep_new_key(args.output, key.text(), "recovery key")
-    try:
+    credentials.keep_new_key(args.output, key.text(), "recovery key", check)
+    doubt = (
+        "destroy the new key if the cluster does not list it; check with `strongroom backup key ls`"
+    )
+    with credentials.registering_key(args.output, doubt):
         response = connection.send(api.create_recovery_key(body=key.for_cluster()))
-    except BaseException:  # also after a signal
-        output.warn(
-            "destroy the new key if the cluster does not list it; check with "
-            "`strongroom backup key ls`"
-        )
-        raise
     in_file = args.output not in {None, "-"}
     if in_file:
-        advice = advise_moving_key(args.output)
+        advice = credentials.advise_moving_key(args.output)
         line = f"recovery key {response.get('id')} is in {args.output}: {advice}"
         output.print_result(args, response, line, name=response.get("id"))
     else:

@@ -5,7 +5,7 @@ cannot leave a cluster whose unlock key nobody has.
 """
 
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
 from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_engine, duration
@@ -77,6 +77,11 @@ def add_commands(parser: Parser) -> None:
 
 def _init(args: Namespace) -> int:
     credentials.check_key_output(args.unlock_key_file, "unlock key", "--unlock-key-file")
+    with credentials.reserving_pipe(args.unlock_key_file) as show_key:
+        return _initialise(args, show_key)
+
+
+def _initialise(args: Namespace, show_key: Callable[[SecretBytes], None]) -> int:
     printed = args.unlock_key_file == "-"
     if printed:
         args.unlock_key_file = None
@@ -96,7 +101,7 @@ def _init(args: Namespace) -> int:
         else:
             if not printed:
                 say("Unlock key, shown only now (keep it away from the managers' disks):")
-            credentials.show_once(unlock_key)
+            show_key(unlock_key)
     key_pem = files.pending_key(name)
     try:
         reply = _create_cluster(args, unlock_key, key_pem)

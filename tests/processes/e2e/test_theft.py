@@ -81,7 +81,12 @@ def _run_command(admin: CommandLine, command: str, new: ManagerProcess, agent: A
         done = admin.run_program("sh", "-c", line)
         assert done.code == 0, done
         return done.stdout
-    return admin.ok(*words, program=program, stdin=(admin.home / "unlock.key").read_bytes())
+    key = (admin.home / "unlock.key").read_bytes()
+    if "restore" in words:
+        done = admin.run(*words, stdin=key)
+        assert (done.code, len(done.stdout.splitlines())) == (0, 1), "the pipe gets only the key"
+        return done.stdout + done.stderr
+    return admin.ok(*words, program=program, stdin=key)
 
 
 def _is_issued_by(chain: bytes, anchors: bytes) -> bool:

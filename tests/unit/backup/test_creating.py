@@ -6,7 +6,6 @@ import pytest
 from strongroom.cluster.backup import creating
 from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup, read_cover
-from strongroom.cluster.control.operations.keys import MOST_RECOVERY_KEYS
 from strongroom.cluster.control.policy import Action, Resource, Role, authorize
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
@@ -18,6 +17,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
+from strongroom.cluster.protocol.key_checks import MOST_RECOVERY_KEYS
 from strongroom.cluster.seal.envelope import open_record
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry

@@ -162,6 +162,7 @@ def test_backup_ls_skips_files_that_are_not_backups(run: Run, tmp_path: Path) ->
 def test_backup_key_create_saves_the_recovery_key_and_does_not_send_it(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": []}))
     manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
     path = tmp_path / "key"
     assert run("backup", "key", "create").code == 1
@@ -171,7 +172,7 @@ def test_backup_key_create_saves_the_recovery_key_and_does_not_send_it(
     assert "recovery key abc" in done.out
     text = SecretBytes(path.read_bytes())
     assert "run `strongroom backup create DIRECTORY`" in done.err
-    assert manager.requests[0].json == RecoveryKey.parse(text).for_cluster().to_json()
+    assert manager.requests[1].json == RecoveryKey.parse(text).for_cluster().to_json()
     assert path.read_text().strip() not in done.out + done.err
     assert run("backup", "key", "create", "--output", "-").out.startswith("SRRECV-1-")
     assert run("backup", "key", "create", "--output", f"{path}2", "-q").out == "abc\n"
@@ -182,6 +183,7 @@ def test_backup_key_create_saves_the_recovery_key_and_does_not_send_it(
 def test_writing_a_recovery_key_into_a_git_checkout_warns(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
+    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": []}))
     manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
     for directory in ("checkout/.git", "checkout/keys"):
         (tmp_path / directory).mkdir(parents=True)

@@ -33,7 +33,7 @@ def test_adding_an_unlock_key_saves_it_locally_and_does_not_send_it(
     assert done.out == "unlock key abc of bob is valid\n"
     assert f"shred -u {path}`" in done.err
     key = UnlockKey.parse(SecretBytes(path.read_bytes().strip()))
-    assert manager.requests[0].json == key.for_cluster().to_json()
+    assert manager.requests[1].json == key.for_cluster().to_json()
     assert path.stat().st_mode & 0o777 == 0o600
     assert run("key", "unlock", "add", "bob", "--output", str(path)).code == 1
     assert path.read_bytes().strip() == key.text().reveal()
@@ -43,7 +43,7 @@ def test_verifying_an_unlock_key_reports_its_validity_without_sending_it(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     key = tmp_path / "key"
-    assert run("key", "unlock", "add", "x", "--output", str(key)).code != 0  # makes the file
+    key.write_bytes(UnlockKey(SecretBytes(bytes(32))).text().reveal())
     valid = {"id": "abc", "name": "bob", "valid": True, "opens": ["m1"]}
     manager.on("POST /v1/unlock-keys/verify", (200, valid), (200, {**valid, "valid": False}))
     command = ("key", "unlock", "verify", "--unlock-key-file", str(key))

@@ -19,7 +19,8 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     Unavailable,
 )
-from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey
+from strongroom.cluster.protocol.key_checks import MOST_KEYS
+from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.fakes.clock import ManualClock

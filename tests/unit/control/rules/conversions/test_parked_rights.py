@@ -8,11 +8,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.backup.creating import RecoveryKeys
 from strongroom.cluster.backup.keys import RecoveryKey
-from strongroom.cluster.control.operations.keys import (
-    MOST_RECOVERY_KEYS,
-    UnlockKeys,
-    unlock_key_entry,
-)
+from strongroom.cluster.control.operations.keys import UnlockKeys, unlock_key_entry
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.rules.conversions.parked_rights import PARKED_KEYS_ID
@@ -25,6 +21,7 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.protocol.errors import Conflict
+from strongroom.cluster.protocol.key_checks import MOST_RECOVERY_KEYS
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
