@@ -69,7 +69,7 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
 def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 
-    if any(leftover["kind"] == "manager" for leftover in leftovers):
+    if any(leftover["command"][:2] == ["manager", "rm"] for leftover in leftovers):
         comment = "then, because a removed manager's disk has the root key"
         commands = PrintedCommands(for_people=is_for_people(args))
         commands.show(["key", "rotate", "--root"], comment)

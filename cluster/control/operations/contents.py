@@ -20,6 +20,7 @@ from strongroom.cluster.control.policy import (
     scopes_of,
 )
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
+from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.control.rules.rotations.retention import value_removals
 from strongroom.cluster.control.rules.secrets.references import (
     advise_release,
@@ -141,12 +142,16 @@ class Contents(Generic[R, Metadata]):
             stored = self._kind.get(view, name)
             only_if(stored.record.labels)
             labels = changed_labels(stored.record.labels, body.add, body.remove)
+            after = msgspec.structs.replace(stored.record, labels=labels)
+            # First, because no advice about services helps with a label that may not be changed.
+            write_checks.check_labels_of_others(
+                view, context.principal, [Replace(stored, after)], self._requests.clock.now_s()
+            )
             # A team must not go on using an object that it has taken out of its project.
             if not body.keep_services or is_handed_back(
                 view, context.principal, stored.record.labels, labels
             ):
                 check_label_change(view, context.principal, stored.record, labels)
-            after = msgspec.structs.replace(stored.record, labels=labels)
             if after != stored.record:
                 after = msgspec.structs.replace(after, updated_at=self._requests.clock.now_s())
             response: LabelsChanged = {"name": name, "labels": labels}

@@ -7,6 +7,7 @@ user on the admin socket.
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from typing import Final
 
 from strongroom.cluster.control.operations.keys import list_self_unlocking
 from strongroom.cluster.control.policy import Principal, Role, sees_all
@@ -21,6 +22,9 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.store.view import View
 
+_NOUNS: Final = {"team": "team membership", "signatures": "image signer"}
+"""What one waiting right is, where the name of its kind would mislead."""
+
 
 def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a status finding if some access rights are waiting for an admin's approval.
@@ -29,7 +33,7 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
     outdated.
     """
     if _sees_rights(principal) and (rights := waiting_rights.list_all(view)):
-        kinds = Counter(right["kind"] for right in rights)
+        kinds = Counter(_NOUNS.get(right["kind"], right["kind"]) for right in rights)
         counts = ", ".join(counted(number, kind) for kind, number in kinds.items())
         flag = " --admin-socket" if principal.role is Role.LOCAL_ROOT else ""
         yield weak(

@@ -7,17 +7,20 @@ import pytest
 
 from strongroom.cluster.control.operations import operators
 from strongroom.cluster.control.operations.leftovers import Leftovers
+from strongroom.cluster.control.operations.waiting_rights import WaitingRights
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.rights.leftovers import describe_origin
 from strongroom.cluster.control.rules.rights.waiting_rights import suspend_members
+from strongroom.cluster.manager.reporting.rights_findings import rights_that_wait
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.api.enrolment import EnrolRequest
 from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.api.rights import LeftoverChoice
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
-from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from strongroom.cluster.store.steps import Write
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
+from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole, TeamRecord
+from strongroom.cluster.store.steps import Remove, Write
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_operator
 
 BOB = build_operator("bob", Role.ADMIN)
@@ -27,6 +30,13 @@ async def add_admin(lab, name, by=ADMIN):
     lab.clock.advance(timedelta(seconds=1))
     await lab.operators.add(lab.context(by), OperatorDraft(name=name, role="admin"))
     return build_operator(name, Role.ADMIN)
+
+
+async def suspend_others(lab, *, retains_serials):
+    """Suspend every operator but `ADMIN`, as a restore or a quorum recovery does."""
+    own = lab.view.operators[ADMIN.name.rpartition("/")[2]].record
+    await lab.store.commit(Write(tuple(suspend_members(lab.view, retains_serials=retains_serials))))
+    await lab.write(own)
 
 
 def list_leftovers(lab, principal=ADMIN):
@@ -155,3 +165,65 @@ async def test_unused_tokens_of_a_removed_admin_are_no_leftovers(lab):
     await lab.operators.add_again(lab.context(bob), "carol")
     assert (await lab.operators.remove(lab.context(), "bob")).body["leftovers"] == []
     assert list_leftovers(lab) == {}
+
+
+@pytest.mark.threat("T-137")
+@pytest.mark.parametrize("is_discarded_first", [True, False])
+@pytest.mark.parametrize("retains_serials", [False, True], ids=["restore", "recovery"])
+async def test_operator_who_is_added_again_after_a_restore_stays_a_leftover(
+    lab, retains_serials, is_discarded_first
+):
+    await add_admin(lab, "dave", await add_admin(lab, "carol", await add_admin(lab, "bob")))
+    await suspend_others(lab, retains_serials=retains_serials)
+    if not is_discarded_first:
+        await add_admin(lab, "carol")
+    await WaitingRights(lab.requests).decide(lab.context(), "operator/bob", admits=False)
+    if is_discarded_first:
+        await add_admin(lab, "carol")
+    await add_admin(lab, "dave")
+    assert set(list_leftovers(lab)) == {"operator/carol", "operator/dave"}
+
+
+@pytest.mark.threat("T-137")
+async def test_admin_who_adds_an_operator_again_after_a_restore_leaves_them_behind_too(lab):
+    await add_admin(lab, "carol", await add_admin(lab, "bob"))
+    await suspend_others(lab, retains_serials=False)
+    eve = await add_admin(lab, "eve")
+    added = await lab.operators.add(lab.context(eve), OperatorDraft(name="carol", role="admin"))
+    request = EnrolRequest(token=added.body["token"], csr=make_csr(new_key()))
+    await lab.operators.enrol("127.0.0.1", request)
+    await lab.operators.remove(lab.context(), "eve")
+    assert set(list_leftovers(lab)) == {"operator/carol"}
+
+
+async def test_nobody_is_told_to_remove_the_last_manager(lab):
+    await add_admin(lab, "bob")
+    await lab.store.commit(Write(tuple(map(Remove, lab.view.managers.values()))))
+    for letter in "ab":
+        await lab.write(
+            ManagerRecord(
+                id=letter * 26,
+                name=letter,
+                state=ManagerState.ACTIVE,
+                api_address="",
+                join_address="",
+                joined_at=0.0,
+                created_by=BOB.name,
+            )
+        )
+    await lab.operators.remove(lab.context(), "bob")
+    assert list_leftovers(lab) == {
+        "manager/a": ["manager", "rm", "a"],
+        "manager/b": ["operator", "accept", "bob", "manager/b"],
+    }
+
+
+async def test_status_counts_the_waiting_members_of_a_team_as_memberships(lab):
+    members = {"ann": Level.USE, "ben": Level.USE}
+    await lab.write(
+        TeamRecord(
+            id="blue", created_at=0.0, members={}, grants={}, groups={}, waiting_members=members
+        )
+    )
+    (finding,) = rights_that_wait(lab.view, ADMIN)
+    assert "(2 team memberships)" in finding["why"]

@@ -250,3 +250,10 @@ async def test_pending_rotation_reserves_quota_for_the_value_that_it_will_genera
 def test_estimated_size_of_a_generated_secret_is_within_5_percent_of_its_real_size(generator):
     made = recipe(generator, 2048 if generator == "rsa" else 0)
     assert 0.95 * made.max_bytes <= len(made.make(Entropy())) <= made.max_bytes
+
+
+async def test_label_of_others_is_refused_before_advice_on_its_services(lab: ControlLab):
+    await lab.create_secret("db", **SHOP, **BLUE)
+    await lab.create_service("web", "db", labels=BLUE, uid=None)
+    with pytest.raises(PermissionDenied, match="may remove it; keep it"):
+        await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(remove=["team"]))
