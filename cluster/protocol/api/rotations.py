@@ -184,6 +184,8 @@ class RotationBacklog(TypedDict):
     revocations: NotRequired[list[OwedRevocation]]
     revoked: NotRequired[list[RevokedVersion]]
     other_passwords: NotRequired[list[str]]
+    paused: NotRequired[str]
+    """Present if the pause after a restore holds this work up. It says what ends the pause."""
 
 
 class RotationStatus(RotationBacklog):

@@ -155,3 +155,14 @@ def test_evict_prints_its_report_if_the_managers_response_is_too_large(
     assert "node n1 is evicted" in done.out
     assert done.code == 1
     assert "must be rotated  do it" in done.out
+
+
+def test_evict_does_not_wait_for_a_rotation_that_a_restore_has_paused(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    row = {"secret": "db", "versions": [2], "outcome": "rotating", "detail": "", "is_paused": True}
+    manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "secrets": [row], "rotating": 1}))
+    manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, {**EXPOSURE, "secrets": [row]}))
+    done = run("node", "evict", "n1", "--timeout", "3s")
+    assert (done.code, len(manager.requests)) == (4, 3)
+    assert "`strongroom backup lost --resume`" in done.err

@@ -3,6 +3,7 @@
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.rules.exposure.eviction_report import eviction_outcomes
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rotations import reports
 from strongroom.cluster.store.records.deliveries import RolloutState
@@ -143,3 +144,23 @@ async def test_store_migration_does_not_pause_scheduled_rotations(lab: ControlLa
     lab.clock.advance(EVERY_S)
     await rotating.carry_out(step_s=40)
     assert rotating.secret.primary.number == 2
+
+
+async def test_rotation_that_a_restore_has_paused_names_the_step_that_resumes_it(lab: ControlLab):
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await begin_incarnation(lab)
+    await rotating.start(overlap_s=0.0)
+
+    def report():
+        secret, now_s = rotating.secret, lab.clock.now_s()
+        (row,) = eviction_outcomes(lab.view, {secret.id: [secret.primary.number]}, now_s)
+        return row
+
+    assert (
+        "backup lost --resume" in rotating.scheduled.inspect(ADMIN, rotating.secret.name)["paused"]
+    )
+    assert report()["is_paused"]
+    assert "`strongroom backup lost --resume`" in report()["detail"]
+    await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
+    assert (report()["outcome"], report().get("is_paused")) == ("rotating", None)
