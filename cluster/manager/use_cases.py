@@ -105,7 +105,7 @@ class UseCases:
             secrets=Secrets(requests, entropy),
             versions=SecretVersions(requests, entropy, hooks.has_one_password),
             configs=Configs(requests, entropy),
-            services=Services(requests, entropy),
+            services=Services(requests, entropy, hooks.has_one_password),
             nodes=nodes,
             exposure=Exposure(requests, presence.lost.list_unissued),
             evictions=Evictions(requests, nodes, scheduled, presence.lost.list_unissued),

@@ -64,7 +64,7 @@ class Service(SignedBy):
     Otherwise, and in responses that list several services, the field is absent.
     """
     rollback_refused: NotRequired[bool]
-    """True if the previous spec pins a leaked or revoked version; otherwise absent, as in lists."""
+    """True if the previous spec pins a leaked or invalid version; otherwise absent, as in lists."""
 
 
 class ServiceList(Page):
@@ -85,7 +85,7 @@ class ServiceChanged(Written):
     kept_spec_number: NotRequired[int]
     """The spec that a rollback would restore, if that is not the spec that was just replaced."""
     rollback_refused: NotRequired[bool]
-    """True if the previous spec pins a leaked or revoked version; otherwise absent."""
+    """True if the previous spec pins a leaked or invalid version; otherwise absent."""
 
 
 class ServiceRemoved(Written):

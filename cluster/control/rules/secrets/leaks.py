@@ -50,20 +50,26 @@ def check_rollback(secret: SecretRecord, target: SecretVersion, *, is_named: boo
 
 def check_new_pins(view: View, present: ServiceSpec | None, wanted: ServiceSpec) -> None:
     """Raise Conflict if the spec `wanted` adds a pin of a leaked or revoked version."""
-    if refusal := _explain_new_pin(view, present, wanted):
-        raise Conflict(refusal)
+    for secret, version in find_new_pins(view, present, wanted):
+        if version.revoked is not None or versions.has_leaked(version):
+            fault = "was revoked" if version.revoked is not None else describe_leak(version)
+            raise Conflict(describe_refused_pin(secret, version, fault))
 
 
-def is_rollback_refused(view: View, service: ServiceRecord) -> bool:
-    """Return whether `check_new_pins` would refuse a service's previous spec."""
-    previous = service.previous_spec
-    return previous is not None and bool(_explain_new_pin(view, service.spec, previous))
+def describe_refused_pin(secret: SecretRecord, version: SecretVersion, fault: str) -> str:
+    """Return the refusal of a new pin. `fault` is the predicate of a sentence about the version."""
+    return (
+        f"these settings pin version {version.number} of secret {secret.name!r}, which {fault}; "
+        "give the settings with flags, but without that pin"
+    )
 
 
-def _explain_new_pin(view: View, present: ServiceSpec | None, wanted: ServiceSpec) -> str:
-    """Return why a pin that the spec `wanted` adds must be refused, or "".
+def find_new_pins(
+    view: View, present: ServiceSpec | None, wanted: ServiceSpec
+) -> Iterator[tuple[SecretRecord, SecretVersion]]:
+    """Yield the old versions that the spec `wanted` pins anew.
 
-    Pins that the spec `present` has too are allowed, so that they block no other change. So is a
+    Pins that the spec `present` has too are left out, so that they block no other change. So is a
     pin of the primary version, which the service would get in any case.
     """
     kept = {(file.secret_id, file.version) for file in present.references} if present else set()
@@ -72,15 +78,8 @@ def _explain_new_pin(view: View, present: ServiceSpec | None, wanted: ServiceSpe
             continue
         stored = view.secrets.get_intact(file.secret_id)
         version = versions.find(stored.record, file.version) if stored is not None else None
-        if stored is None or version is None or version is stored.record.primary:
-            continue
-        if version.revoked is not None or versions.has_leaked(version):
-            fault = "was revoked" if version.revoked is not None else describe_leak(version)
-            return (
-                f"these settings pin version {version.number} of secret {file.source!r}, which "
-                f"{fault}; give the settings with flags, but without that pin"
-            )
-    return ""
+        if stored is not None and version is not None and version is not stored.record.primary:
+            yield stored.record, version
 
 
 def describe_leak(version: SecretVersion) -> str:

@@ -3,11 +3,12 @@
 import pytest
 
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
+from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.rules.secrets import last_good
 from strongroom.cluster.control.rules.secrets.value_marks import checked_mark
 from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
 from strongroom.cluster.hook.contract import HookAction
-from strongroom.cluster.manager.reporting.object_findings import revoked_pins
+from strongroom.cluster.manager.reporting.object_findings import exposed_secrets, revoked_pins
 from strongroom.cluster.protocol.api.imports import MARK_BYTES
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
@@ -57,6 +58,16 @@ async def test_only_a_named_version_returns_and_it_still_counts_as_leaked_afterw
     assert last_good.suggest_rollback(leaked.view, get_secret(leaked)) is None
     with pytest.raises(Conflict):
         await roll_back(leaked)
+
+
+async def test_leaked_primary_version_is_reported_until_it_is_replaced(leaked):
+    assert list(exposed_secrets(leaked.view, ADMIN)) == []
+    await roll_back(leaked, to=2)
+    (finding,) = exposed_secrets(leaked.view, ADMIN)
+    assert finding["level"] == "unhealthy"
+    assert "secret rotate db FILE" in str(finding["fixes"])
+    await rotate(leaked, b"next")
+    assert list(exposed_secrets(leaked.view, ADMIN)) == []
 
 
 async def test_rollbacks_between_later_versions_mark_nothing_as_leaked(leaked):
@@ -174,3 +185,23 @@ async def test_pin_is_reported_until_it_is_removed_and_cannot_return(lab):
     await run_placement(lab)
     assert get_version_states(lab)[1] == "retired"
     assert list(revoked_pins(lab.view, ADMIN)) == []
+
+
+async def test_pin_of_an_only_password_cannot_return_after_the_hook_has_replaced_it(lab):
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    services = Services(lab.requests, lab.entropy, lambda _hook: True)
+    for draft in (build_service_draft("web", references=PIN), build_service_draft("web", "db")):
+        await services.update(lab.context(), "web", draft)
+        await rotating.carry_out(2)
+    assert "rollback_refused" not in services.inspect(ADMIN, "web")
+    await rotating.start()
+    await rotating.carry_out()
+    assert services.inspect(ADMIN, "web").get("rollback_refused")
+    with pytest.raises(Conflict, match="replaced"):
+        await services.rollback(lab.context(), "web")
+    with pytest.raises(Conflict, match="replaced"):
+        await services.update(lab.context(), "web", build_service_draft("web", references=PIN))
+    with pytest.raises(Conflict, match="replaced"):
+        await services.create(lab.context(), build_service_draft("new", references=PIN, uid=21_001))
+    await lab.services.rollback(lab.context(), "web")  # with a second password
