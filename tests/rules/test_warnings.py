@@ -56,6 +56,9 @@ REASONS = {
         "older entries are in",
         "was removed; these rows are kept for a limited time",
     ),
+    "standard output is a pipe that must get only the new key": (
+        "^cluster .* is up on|^you are operator|contains your admin key|^  (here|elsewhere): ",
+    ),
     "--verbose asks for it": (r"^GET \S+: request",),
     "the table of `status` calls a disk sealed; `--check` is the form for timers": (
         '"sealed" assumes',
