@@ -80,10 +80,11 @@ class Secret:
     next_at: float = math.inf
     """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """When the test last saw that a scheduled rotation was due; used only after a restore.
+    """When the test last saw that a rotation was free to begin, but did not wait for it.
 
-    After a restore, the test does not wait for due rotations. It may therefore notice a new version
-    only in a later step. The model assumes that the rotation happened no earlier than this time.
+    The test does not wait for due rotations after a restore, nor for queued ones while an overlap
+    may run. It may therefore notice a new version only in a later step. The model assumes that the
+    rotation happened no earlier than this time.
     """
     requests: list[float | None] = field(default_factory=list)
     """The overlap, in seconds, of each requested rotation that might still be pending.
@@ -532,7 +533,9 @@ class Model:
         # After a restore no check waits for a rotation, so one may be seen before its version.
         if not (self.recovery and is_due and report.is_busy and report.primary <= newest):
             secret.next_at = report.next_at
-        secret.seen_due_at = seen.now if self.recovery and secret.next_at <= seen.now else math.inf
+        may_begin = bool(self.recovery) and secret.next_at <= seen.now
+        may_begin |= bool(secret.requests) and not secret.overlap_must_run(seen.now)
+        secret.seen_due_at = seen.now if may_begin else math.inf
         can_wait = secret.overlap_may_run(seen.now) or self.is_hook_down(secret)
         can_wait |= self.recovery is not None or self.is_out_of_reach(secret)
         if not can_wait or (secret.primary > newest and len(overlaps) == 1):

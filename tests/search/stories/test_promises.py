@@ -220,3 +220,13 @@ def test_model_predicts_when_a_replaced_password_expires_in_a_restored_cluster(
     model.now = 5 * HOUR
     model = model.follow(after_rotation(5 * HOUR, **lost))
     assert model.secrets["db"].versions[1].valid_until == valid_until
+
+
+def test_overlap_of_a_queued_rotation_counts_from_when_it_was_free_to_begin(model):
+    model.recovery = Recovery({}, set(), set(), {})
+    model.secrets["db"].requests.append(None)
+    lost = {"lost": frozenset({("n1", "web", "api-key", 2)})}
+    model = model.follow(observe(2 * HOUR, **lost))
+    model.now = 5 * HOUR
+    model = model.follow(after_rotation(5 * HOUR, **lost))
+    assert model.secrets["db"].versions[1].valid_until == 3 * HOUR
