@@ -35,6 +35,7 @@ REASONS = {
     "the command has destroyed or taken away something, and says what": (
         "^(attached|detached|added|removed) |^to undo: |its files are erased",
         "--keep 0 destroys",
+        "once that retires, the undo works only|--rotate replaces it with the file's value",
         "loses its files|has no files until|no other node can take over",
         "the current context is now",
         "to withdraw: |no running container has an affected image",

@@ -72,6 +72,7 @@ async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> C
         assert done.code == 0, done.err
 
     manager.on("POST /v1/services", forward)
+    manager.on("GET /v1/secrets/db", forward)
     for name, flags in EXAMPLES.items():
         manager.on(f"GET /v1/services/{name}", forward)
         manager.on(f"PUT /v1/services/{name}", forward)
