@@ -127,7 +127,7 @@ SIMULATED = {
         Unchanged("team update shop --no-member carol --no-group dev --no-grant tier=web"),
         Refused("team rm shop", "no team"),
         Refused("project create shop --label team=shop", "already a project"),
-        Unchanged("project update shop --max-secrets 5 --closed"),
+        Unchanged("project update shop --max-secrets 5"),
         Refused("project rm shop", "no project"),
     ),
     "images": (

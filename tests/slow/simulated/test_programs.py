@@ -142,9 +142,11 @@ def test_rotation_waits_for_crashed_applications_to_start_again(stage, replicas,
         assert_logins_work(stage, replicas)
 
 
-def test_rotation_succeeds_with_a_warning_if_a_program_never_finishes_restarting(stage, replicas):
+def test_rotation_succeeds_but_revokes_nothing_if_a_program_never_finishes_restarting(
+    stage, replicas
+):
     replicas[0].drain_s = math.inf
     done = stage.run(ROTATE)
     assert done.code == 0
-    assert "version 1 is revoked" in done.stdout
-    assert "has not finished its restart" in done.stderr
+    assert stage.redis.logs_in("cache", FIRST)
+    assert "a restart is under way" in done.stderr

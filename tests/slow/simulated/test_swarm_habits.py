@@ -58,7 +58,7 @@ def test_service_update_warns_if_swapping_a_secret_drops_options_such_as_the_fil
         assert "loses" not in admin.message
 
 
-def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin):
+def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin, tmp_path):
     commands = re.findall(r"`strongroom ([^`]+)`", read_section(PAGES, "swarm#commands"))
     assert len(commands) > 10
     for command in commands:
@@ -68,6 +68,8 @@ def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin):
             )
         elif command == "ca rotate root":
             admin.run_ok(f"{command} --yes")  # there is no terminal for its question
+        elif command.startswith("key unlock"):  # nor for showing the key
+            admin.run_ok(f"{command} --output {tmp_path / command.split()[-1]}.key")
         elif command.endswith(" ID"):
             admin.run_ok(command.replace("ID", admin.run_ok("token ls -q").split()[0]))
         else:

@@ -38,6 +38,7 @@ from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
+    Conflict,
     InvalidRequest,
     OpenFailed,
     PermissionDenied,
@@ -295,8 +296,9 @@ async def test_secret_stays_flagged_as_compromised_until_it_gets_a_new_value(
             marked
         ] * 2
         assert await rotate(b"fresh") == ""
-        assert await rotate(b"also stolen\n") == FORMER_MANAGER
-        assert await rotate(b"on n9") == "n9"
+        for stolen, cause in ((b"also stolen\n", "old keys can decrypt"), (b"on n9", "node n9")):
+            with pytest.raises(Conflict, match=cause):
+                await rotate(stolen)
         assert await rotate(b"fresh again") == ""
 
 
