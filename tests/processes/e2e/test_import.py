@@ -75,13 +75,14 @@ def test_import_batches_requests_and_detects_changed_values(admin, red):
     by_another = import_and_count(admin, content, "--rotate", "--dry-run")
     assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
     rotations = {"/v1/secrets": 1, "/v1/imports/versions": 7}
-    assert import_and_count(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
+    assert import_and_count(admin, content, "--rotate") == ({"unchanged": VALUES}, rotations)
 
 
 def test_import_that_hit_the_secret_quota_can_resume_after_the_quota_is_raised(cluster, admin, red):
     """Also checks that the import skips a secret whose name belongs to another team."""
     cluster.create_secret("b-1", b"of another team")
     admin.ok("project", "create", "small", "--label=size=small", "--max-secrets=3")
+    admin.ok("team", "create", "small", "--member=dan", "--grant=size=small:control")
     words = ("secret", "import", "-", "--label=team=red", "--label=size=small")
     done = red.run(*words, stdin=build_env_file("B", 6))
     assert done.code == 1
@@ -122,11 +123,8 @@ def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, r
 
 
 @pytest.mark.long
-def test_import_after_a_backup_restore_treats_every_secret_value_as_changed():
-    """`secret import` can recognise an unchanged value only with the private key of the operator
-    who imported it. After a restore, that operator must enrol again and gets a new key, so the next
-    import recognises no value.
-    """
+def test_import_after_a_backup_restore_rotates_only_the_values_that_the_backup_lacks():
+    """The operator must enrol again and gets a new key, so only the manager can compare values."""
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         shell, local = (
@@ -149,7 +147,11 @@ def test_import_after_a_backup_restore_treats_every_secret_value_as_changed():
         token = shell.json("operator", "add", "ada", "--role=admin", local)["token"]
         shell = CommandLine(cluster.base / "again")
         shell.ok("operator", "enrol", "--manager", manager.join, stdin=token.encode())
-        assert import_and_count(shell, content, "--rotate")[0] == {"rotated": 3, "created": 1}
+        assert import_and_count(shell, content, "--rotate")[0] == {
+            "rotated": 1,
+            "unchanged": 2,
+            "created": 1,
+        }
         assert import_and_count(shell, content)[0] == {"unchanged": 4}
 
 

@@ -213,9 +213,9 @@ def test_secret_rollback_undoes_an_import_even_if_the_import_ran_twice(app):
     name = f"{app.name}_Token"  # an import would convert it
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)
-    output = app.run("secret", "create", name, app.write(name, "bad"), code=1)
-    linked = read_section(PAGES, re.search(r"docs/how-to/(\S+)", output)[1])
-    (command,) = re.findall(r"`strongroom (secret import [^`]*)`", linked)
+    app.run("secret", "create", name, app.write(name, "bad"), code=1)
+    section = read_section(PAGES, "troubleshoot#a-name-is-taken")
+    (command,) = re.findall(r"`strongroom (secret import [^`]*)`", section)
     for _ in range(2):
         app.run(*shlex.split(command.replace("DIR", str(app.directory))))
     wait_until(lambda: app.read(name) == "bad", "the node has the new value")

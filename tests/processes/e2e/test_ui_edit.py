@@ -292,7 +292,7 @@ def test_node_eviction_form_lists_the_nodes_secrets_and_requires_its_name_as_con
     person.follow("Rotate")
     person.fill(value="known")
     person.follow("Rotate")
-    assert f"the same value that node {agent.name} had" in person.text()
+    assert f"is exposed, because node {agent.name} had it" in person.text()
     person.open("/")
     assert "stolen must be rotated" in person.text(".findings li")  # before edge's missing node
     person.follow("Rotate stolen")
