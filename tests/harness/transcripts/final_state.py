@@ -17,6 +17,7 @@ VARYING_FIELDS = {
     "uid": "drawn at random",
     "gid": "drawn at random",
     "public_key": "generated",
+    "key_id": "that of a generated key",
     "size": "that of a generated RSA key is random, and the values themselves are compared",
     "serials": "a repeated renewal leaves one more certificate",
     "creator": "a time and a tenure",
@@ -81,6 +82,7 @@ def _flatten(value):
     if isinstance(value, msgspec.Struct):
         value = msgspec.structs.asdict(value)
         value.pop("tenure", None)  # replacing a lost enrolment token raises it, even from 0
+        value.pop("root_key_share", None)  # a manager may be stopped before it has cleared that
     if isinstance(value, list | tuple):
         value = dict(enumerate(value))
     if isinstance(value, dict):

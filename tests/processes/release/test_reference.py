@@ -9,6 +9,9 @@ import pytest
 from tests.harness.release.offered import OFFERED, InterfaceItem
 from tests.harness.release.releases import NEW, PREVIOUS
 
+REMOVED = {InterfaceItem(f"strongroom project {verb}", "--open") for verb in ("create", "update")}
+"""The intended removals since the last release. The changelog has an upgrade step for each."""
+
 
 @pytest.fixture(scope="module")
 def offered() -> dict[str, dict[InterfaceItem, bool]]:
@@ -44,7 +47,7 @@ def test_no_option_of_the_previous_release_has_been_removed_or_made_mandatory(
     before, now = offered[page], dict(OFFERED[page]())
     places = {item.place for item in before}
     assert before
-    assert before.keys() - now.keys() == set()
+    assert before.keys() - now.keys() - REMOVED == set()
     required = {item for item, needed in now.items() if needed and item.place in places}
     assert {item for item in required if not before.get(item)} == set()
 
