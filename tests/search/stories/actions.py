@@ -132,6 +132,10 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     require(value != "earlier" or len(history) > 1)
     typed = {"current": modelled.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
     typed = typed or f"typed-{story.next_number()}"
+    must_refuse = modelled.must_refuse(typed, story.seen.secrets[secret].destroyed)
+    # Otherwise the story itself would make Redis accept a stolen password that is then not stored.
+    is_uncertain = typed != modelled.value and modelled.may_refuse(typed) and not must_refuse
+    require(not (modelled.hook and is_uncertain))
     line = f"secret rotate {secret}{_format_overlap_flag(overlap)}"
     operator = "admin" if modelled.hook else _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled, stdin=typed):
@@ -140,7 +144,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
         if typed != modelled.value:
             _expect_refused(story, line, "hook-skipped", operator, typed)
         line += " --already-set"
-    if modelled.must_refuse(typed, story.seen.secrets[secret].destroyed):
+    if must_refuse:
         _expect_refused(story, line, "leaked-value-returns", operator, typed)
         return
     if modelled.hook:
