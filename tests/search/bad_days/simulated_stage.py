@@ -157,11 +157,18 @@ class SimulatedStage(Stage):
 
 @contextlib.contextmanager
 def open_simulated_stage(setup: Setup) -> Iterator[Stage]:
-    # OpenSSL reads the real date, so the calendar needs room to move forward.
-    with simulated_cluster(agents=setup.nodes, start_s=time.time() - 5 * PERIOD_S) as cluster:
+    def has_one_password(_directory: HookDirectory, name: str) -> bool:
+        return stage.database.has_one_password(name)
+
+    with (
+        # First, because a manager binds this method when it starts.
+        mock.patch.object(HookDirectory, "has_one_password", has_one_password),
+        # OpenSSL reads the real date, so the calendar needs room to move forward.
+        simulated_cluster(agents=setup.nodes, start_s=time.time() - 5 * PERIOD_S) as cluster,
+    ):
         stage = SimulatedStage(setup, cluster)
         # Simulated time does not wait for child processes, so hooks and checks are in memory.
-        methods = ("check", "listed", "call", "test", "has_one_password")
+        methods = ("check", "listed", "call", "test")
         hook = {name: getattr(stage.database, name) for name in methods}
         with (
             mock.patch.multiple(HookDirectory, **hook),

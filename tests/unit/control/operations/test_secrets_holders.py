@@ -9,11 +9,14 @@ import msgspec
 import pytest
 
 from strongroom.cluster.control.operations.secrets import SECRETS
+from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.pages import WHOLE
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
+from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import ConfigInUse, Conflict, PermissionDenied, SecretInUse
+from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
@@ -205,21 +208,28 @@ async def test_deployer_sees_only_a_count_of_the_other_teams_services_that_use_a
 
 
 @pytest.mark.threat("T-70")
-async def test_error_for_a_refused_label_change_does_not_name_services_of_other_deployers(
+async def test_error_for_a_refused_label_change_does_not_name_services_of_other_teams(
     lab: ControlLab,
 ):
-    """Removing a secret's label is refused if another deployer's service depends on that label for
+    """Removing a secret's label is refused if another team's service depends on that label for
     access. The caller has no right to see that service, so the error gives only the number of
     affected services.
     """
     zone = {"zone": "a"}
+    teams = Teams(lab.requests)
     await lab.write(
-        OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)
+        OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
     )
+    for name, members, grants in (
+        ("red", {"ann": "control"}, {"team=red": "control", "zone=a": "control"}),
+        ("blue", {}, {"team=blue": "control", "zone=a": "use"}),
+    ):
+        await teams.create(lab.context(), TeamDraft(name=name, members=members, grants=grants))
     await lab.create_secret("db", **RED, **zone)
-    await lab.create_service("hidden", "db", labels=zone)
+    await lab.create_service("hidden", "db", labels={"team": "blue"})
+    ann = lab.context(lab.principal(Kind.OPERATOR, "ann", "1"))
     with pytest.raises(Conflict, match="used by 1 service outside your labels") as refused:
-        await lab.secrets.set_labels(lab.context(DEPLOYER), "db", LabelChange(remove=("zone",)))
+        await lab.secrets.set_labels(ann, "db", LabelChange(remove=("zone",)))
     assert "hidden" not in refused.value.message
 
 
