@@ -71,7 +71,9 @@ class RotationLab:
         """Return the warnings about secret rotations and unrevoked passwords that `strongroom
         status` would show to the operator `principal`.
         """
-        found = reports.findings(self.control.view, principal, self.control.clock.now_s())
+        found = reports.findings(
+            self.control.view, principal, self.control.clock.now_s(), self.party.has_one_password
+        )
         return [str(row["why"]) for row in found]
 
     async def apply(self) -> None:

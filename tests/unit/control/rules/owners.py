@@ -33,7 +33,7 @@ async def add_teams(lab):
 
 
 async def let_owner_decide(lab, *, decides=True):
-    versions = SecretVersions(lab.requests, lab.entropy)
+    versions = SecretVersions(lab.requests, lab.entropy, lambda _hook: False)
     await versions.update(lab.context(), "db", VersionTerms(owner_decides=decides))
 
 

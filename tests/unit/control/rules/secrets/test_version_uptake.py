@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from strongroom.cluster.control.operations.secrets import SecretVersions
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.hook.contract import HookAction
@@ -166,7 +165,7 @@ async def test_crashed_program_does_not_block_the_next_rotation(rotating, canary
 async def test_rollback_after_a_failed_program_restart_revokes_the_new_password(rotating):
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
-    back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
+    back = await lab.versions.rollback(lab.context(), "db", Rollback())
     await report(rotating, "")
     assert rotating.party.accepted == {b"first"}
     assert back.body["restored_by_hook"]
