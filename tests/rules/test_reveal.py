@@ -71,6 +71,7 @@ MAY_REVEAL = {
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
     "cluster/pki/trust_bundle.py": "sends a token to a manager that has proven its cluster",
     "cluster/pki/value_mark.py": "derives from a value, with a key, the marks that recognise it",
+    "cluster/protocol/value_lines.py": "removes from a line of text what `echo` or an editor added",
     "cluster/host/written_files.py": "removes from tokens and keys what copying added",
     "cluster/seal/aead.py": "hands keys and plaintext to the cipher",
     "cluster/seal/keyring.py": "encodes the epoch keys before they are wrapped",

@@ -1,0 +1,88 @@
+r"""Says which value a line of text stands for. Pure.
+
+`echo` and editors end a line with a line break, and some editors begin a file with a byte-order
+mark. Nobody sees these bytes, but a database refuses a password that has them. So one line of
+printable text is the same value with and without them, and the same as at a prompt.
+
+    >>> line_of(SecretBytes(b"\xef\xbb\xbfpw\r\n")).reveal()
+    b'pw'
+
+Several lines and binary data, such as a PEM file or a random key, need every byte and stay whole.
+"""
+
+import codecs
+import re
+from collections.abc import Sequence
+from typing import Final, Literal
+
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+Dropped = Literal["bom", "cr", "lf"]
+"""A byte-order mark before a line, or a carriage return or line feed after it."""
+
+# Not `str.isprintable`, which changes with Python's version of Unicode: stored digests depend on
+# this. A lone CR is what `$(cat FILE)` leaves of a CRLF.
+_LINE: Final = re.compile("(\ufeff*+)([^\x00-\x08\x0a-\x1f\x7f-\x9f]*+)(\r?)(\n?)")
+
+
+def line_of(value: SecretBytes) -> SecretBytes:
+    """Return a copy of `value`; one line of text loses its byte-order mark and final line break.
+
+    A line of text is UTF-8 without control characters other than tabs.
+    """
+    line = _match(value)
+    return SecretBytes(line[2].encode() if line else value.reveal())
+
+
+def dropped_from(value: SecretBytes) -> list[Dropped]:
+    """Return what `line_of` leaves out of `value`, in order."""
+    line = _match(value)
+    if line is None:
+        return []
+    parts: dict[Dropped, str] = {"bom": line[1], "cr": line[3], "lf": line[4]}
+    return [name for name, characters in parts.items() for _ in characters]
+
+
+def as_given(line: SecretBytes, dropped: Sequence[Dropped]) -> SecretBytes:
+    """Return the value whose `line_of` is `line`, and whose `dropped_from` is `dropped`."""
+    end = b"\r" * ("cr" in dropped) + b"\n" * ("lf" in dropped)
+    return SecretBytes(codecs.BOM_UTF8 * dropped.count("bom") + line.reveal() + end)
+
+
+def describe(dropped: Sequence[Dropped]) -> str:
+    """Return a result of `dropped_from` in words, such as "the final line break"."""
+    words = ("the byte-order mark" if name == "bom" else "the final line break" for name in dropped)
+    return " and ".join(dict.fromkeys(words))
+
+
+def check_meaning(value: SecretBytes, what: str, *, is_key: bool) -> None:
+    """Raise InvalidRequest if `line_of(value)` may not be what the user means.
+
+    `what` names the value in the message. `is_key` says that its secret is labelled
+    `read-once=key`: data may be encrypted with the line, or with all of its bytes.
+    """
+    content = value.reveal()
+    if not content.replace(codecs.BOM_UTF8, b"").strip():
+        raise InvalidRequest(
+            f"{what} is blank, as when `echo` prints an unset variable; check what should provide "
+            "it, or add --raw to store white space"
+        )
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise InvalidRequest(
+            f"{what} begins with the byte-order mark of UTF-16; if it is text, save it as UTF-8; "
+            "to store its bytes as they are, add --raw"
+        )
+    if is_key and (dropped := dropped_from(value)):
+        raise InvalidRequest(
+            f"{what} is for a secret labelled read-once=key, and {describe(dropped)} may be part "
+            "of the key; to store every byte, add --raw; otherwise give only the line's text, as "
+            "`printf %s` does"
+        )
+
+
+def _match(value: SecretBytes) -> re.Match[str] | None:
+    try:
+        return _LINE.fullmatch(value.reveal().decode())
+    except UnicodeDecodeError:
+        return None
