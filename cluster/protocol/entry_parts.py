@@ -1,7 +1,7 @@
 """Builds and recognises file names such as `db-url.part1`.
 
 Suppose a user imports `db-url`, with the value `postgres://app:${PASSWORD}@db`. `secret import
---templates` turns that value into a template. The text around the variable might be confidential
+--service` turns that value into a template. The text around the variable might be confidential
 too, so each piece of it becomes a secret. These secrets get the file names `db-url.part1` and
 `db-url.part2`. Managers look for such names when they choose what advice to give about a secret.
 """

@@ -5,13 +5,13 @@ import string
 from base64 import b64encode
 
 import yaml
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from strongroom.cluster.features.imports.encrypted import find_encryption
 from strongroom.cluster.features.imports.formats import read_content
-from strongroom.cluster.features.imports.importing import secret_name
-from strongroom.cluster.protocol.errors import InvalidName
+from strongroom.cluster.features.imports.names import secret_name
+from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -21,10 +21,11 @@ TEXTS = st.text(st.characters(exclude_characters="\0", exclude_categories=("Cs",
 )
 BYTES = st.binary(max_size=100).filter(lambda value: find_encryption(value) is None)
 VARIABLES = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,40}", fullmatch=True)
+LINES = ["", "# c", "K{}=", "K{}=x", "K{}=x # c", "K{}='x'", 'K{}="x" # c']
 ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "$": "\\$"})
 
 
-def parse_values(text: str, form: str) -> dict[str, bytes]:
+def parse_values(text: str, form: str | None) -> dict[str, bytes]:
     """Parse `text` in the import format `form`, and return the values by key."""
     return {
         entry.key: entry.value.reveal() for entry in read_content(SecretBytes(text.encode()), form)
@@ -52,6 +53,24 @@ def test_string_values_in_vault_json_are_imported_unchanged(
 ):
     text = json.dumps({"data": {"data": values, "metadata": {}}}, ensure_ascii=ascii_only)
     assert parse_values(text, "vault") == {key: value.encode() for key, value in values.items()}
+
+
+@given(st.dictionaries(TEXTS.filter(lambda key: len(key) < 50), TEXTS, max_size=5), st.booleans())
+def test_flat_json_is_detected_and_imported_unchanged(values: dict[str, str], ascii_only: bool):
+    assume(not ({"apiVersion", "kind"} <= values.keys() or {"data", "lease_id"} <= values.keys()))
+    text = json.dumps(values, ensure_ascii=ascii_only)
+    assert parse_values(text, None) == {key: value.encode() for key, value in values.items()}
+
+
+@given(st.lists(st.tuples(st.sampled_from(LINES), st.sampled_from(["\n", "\r\n", "\r"]))))
+def test_env_file_with_any_line_ends_gives_every_entry_or_is_refused(lines: list[tuple[str, str]]):
+    text = "".join(line.format(number) + end for number, (line, end) in enumerate(lines))
+    try:
+        keys = parse_values(text, "env").keys()
+    except InvalidRequest:
+        assert any(end == "\r" for _, end in lines)
+    else:
+        assert keys == {f"K{number}" for number, (line, _) in enumerate(lines) if "=" in line}
 
 
 @given(st.text(string.printable, max_size=80) | VARIABLES, st.sampled_from(["", "app-"]))

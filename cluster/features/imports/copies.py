@@ -9,9 +9,11 @@ from typing import Final
 from strongroom.cluster.features.imports.entries import Entry
 from strongroom.cluster.features.imports.patterns import Needle, find_embedded, looks_secret
 from strongroom.cluster.protocol.entry_parts import is_part_of
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import decode_text
 
-_SEARCHED_BYTES: Final = 2048
-"""How many leading bytes of each imported value are searched for copies of other secrets.
+_SEARCHED_LENGTH: Final = 2048
+"""How many leading characters of each imported value are searched for copies of other secrets.
 
 The limit is needed because every pair of entries is compared. URLs are shorter than this.
 """
@@ -32,12 +34,14 @@ def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator
     imports.
     """
     texts = {
-        entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)
+        entry.key: _read_start(entry.value.reveal())
+        for entry in entries
+        if not is_part_of(entry.key, entry.field)
     }
     needles = {
         key: Needle(text, is_word=len(text) < _UNIQUE_LENGTH)
         for key, text in texts.items()
-        if _SHORTEST <= len(text) < _SEARCHED_BYTES // 2 and looks_secret(key, text)
+        if _SHORTEST <= len(text) < _SEARCHED_LENGTH // 2 and looks_secret(key, text)
     }
     # Of equal values, the first is the original.
     originals = {
@@ -46,7 +50,7 @@ def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator
         for spelling in needle.spellings()
     }
     for entry in entries:
-        text = _read_start(entry)
+        text = _read_start(entry.value.reveal())
         keys = [key for key in _find_expanded(entry, text) if key in texts or key in attached]
         keys += [
             key
@@ -56,8 +60,12 @@ def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator
         yield from ((entry, key) for key in dict.fromkeys(keys))
 
 
-def _read_start(entry: Entry) -> str:
-    return entry.value.reveal()[:_SEARCHED_BYTES].decode(errors="surrogateescape")
+def _read_start(value: bytes) -> str:
+    """Return the beginning of `value`, or "" if it is no text."""
+    try:
+        return decode_text(value, "the value")[:_SEARCHED_LENGTH]
+    except InvalidRequest:
+        return ""
 
 
 def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
@@ -71,7 +79,7 @@ def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
     passwords = {text[found.start : found.end] for found in find_embedded(text)}
     value = entry.value.reveal()
     for key, start, end in entry.expansions:
-        inserted = value[start : min(end, start + _SEARCHED_BYTES)].decode(errors="replace")
+        inserted = _read_start(value[start:end])
         if inserted in passwords or looks_secret(key, inserted):
             yield key
 

@@ -12,13 +12,14 @@ _IMPORT: Final = "strongroom secret import -"
 _CREATE: Final = "strongroom secret create NAME -"
 
 _SOPS_TYPE: Final = re.compile(
-    r'^(?:(?P<dotenv>sops_\w++=)|(?P<yaml>sops:)|(?P<ini>\[sops\]))|(?P<json>"sops":)', re.MULTILINE
+    rb'^(?:(?P<dotenv>sops_\w++=)|(?P<yaml>sops:)|(?P<ini>\[sops\]))|(?P<json>"sops":)',
+    re.MULTILINE,
 )
 """Matches the start of SOPS's metadata. The group's name is the file's `--input-type`."""
-_SOPS_BINARY: Final = re.compile(r'\s*+\{\s*+"data":\s*+"[^"]*+",\s*+"sops":')
+_SOPS_BINARY: Final = re.compile(rb'\s*+\{\s*+"data":\s*+"[^"]*+",\s*+"sops":')
 """Matches a file that SOPS encrypted as a whole, because it did not know the extension."""
-_MANIFEST: Final = re.compile(r'^apiVersion:|"apiVersion":', re.MULTILINE)
-_NESTED: Final = re.compile(r'":\s*+[\[{]|^[ -]++(?:[^\s#":]++: )?ENC\[', re.MULTILINE)
+_MANIFEST: Final = re.compile(rb'^apiVersion:|"apiVersion":', re.MULTILINE)
+_NESTED: Final = re.compile(rb'":\s*+[\[{]|^[ -]++(?:[^\s#":]++: )?ENC\[', re.MULTILINE)
 """Matches a value below the top level, in SOPS's JSON or YAML."""
 
 
@@ -38,12 +39,12 @@ def advise_by_name(decrypt_command: str, name: str) -> str:
     )
 
 
-def advise_for_sops(text: str, name: str) -> str:
-    """Return the advice for the `text` of a SOPS file, or "" if SOPS could not decrypt it."""
-    metadata = _SOPS_TYPE.search(text)
+def advise_for_sops(content: bytes, name: str) -> str:
+    """Return the advice for the `content` of a SOPS file, or "" if SOPS could not decrypt it."""
+    metadata = _SOPS_TYPE.search(content)
     if metadata is None:
         return ""
-    form = "binary" if _SOPS_BINARY.match(text) else metadata.lastgroup
+    form = "binary" if _SOPS_BINARY.match(content) else metadata.lastgroup
     # Without both types, SOPS goes by the extension, and fails on a name like `secrets.yaml.enc`.
     sops = f"sops --decrypt --input-type {form} --output-type"
     if form == "binary" or not name:
@@ -53,9 +54,9 @@ def advise_for_sops(text: str, name: str) -> str:
             f"run `{sops} json FILE | {_IMPORT} --from yaml`, which keeps quotes and comments in "
             "the values, as SOPS does"
         )
-    if _MANIFEST.search(text):
+    if _MANIFEST.search(content):
         return f"run `{sops} {form} FILE | {_IMPORT} --from kubernetes`"
-    if form == "ini" or _NESTED.search(text, 0, metadata.start()):
+    if form == "ini" or _NESTED.search(content, 0, metadata.start()):
         return (
             "no command imports nested values exactly, so store each with "
             f"""`{sops} json --extract '["SECTION"]["KEY"]' FILE | {_CREATE}`"""

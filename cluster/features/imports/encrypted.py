@@ -23,12 +23,13 @@ class Encryption(NamedTuple):
             "your other arguments, such as --context; see docs/how-to/imports.md#encrypted-files"
         )
 
-    def advise(self, text: str, name: str) -> str:
-        """Return how to import the encrypted file `name`, or "" if no command fits its `text`."""
+    def advise(self, content: bytes, name: str) -> str:
+        """Return how to import the encrypted file `name`, or "" if no command fits `content`."""
         if self is SOPS:
-            return advise_for_sops(text, name)
+            return advise_for_sops(content, name)
         # ansible-vault cannot decrypt single values inside a file.
-        if not self.decrypt_command or (self is _ANSIBLE and not text.startswith("$ANSIBLE_VAULT")):
+        is_inline = self is _ANSIBLE and not content.startswith(b"$ANSIBLE_VAULT")
+        if not self.decrypt_command or is_inline:
             return ""
         return advise_by_name(self.decrypt_command, name)
 

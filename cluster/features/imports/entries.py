@@ -54,13 +54,33 @@ class Entry(NamedTuple):
     """
     ambiguity: str = ""
     """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""
-    has_foreign_syntax: bool = False
-    """Whether this line of a `.env` file was probably written as YAML, or by SOPS."""
+    has_doubtful_comment: bool = False
+    """Whether a comment in this line of a `.env` file looks like the rest of the value."""
+    is_literal: bool = False
+    """Whether the author has marked the text as the value itself, as single quotes do."""
+    is_placeholder: bool = False
+    """Whether this value of a `.env` or YAML file was written for another tool to replace."""
+    is_file: bool = False
+    """Whether the value is the whole content of a file in a directory."""
+    as_read: SecretBytes | None = None
+    """The bytes of that file, if `value` lacks their final line break or byte-order mark."""
+    generator: str = ""
+    """How the value was generated, if an export says so."""
+    length: int = 0
+    """The length that was given to that generator, or 0."""
+
+    @property
+    def is_exported(self) -> bool:
+        """Whether the entry comes from `backup export`. A template's part may have labels too."""
+        return self.labels is not None and not self.field
 
     @property
     def target(self) -> str:
-        """The name of the file from which the application reads this value."""
-        return self.field or self.key
+        """The name of the file from which the application reads this value.
+
+        `Section:Key` becomes `Section__Key`, which is how .NET spells it in files and variables.
+        """
+        return self.field or self.key.replace(":", "__")
 
 
 class JsonObject(tuple[tuple[str, object], ...]):

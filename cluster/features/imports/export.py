@@ -54,8 +54,15 @@ def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
 
 
 def _entry(batch: int, secret: export_format.ExportedSecret, value: SecretBytes) -> Entry:
-    where = f"batch {batch}"
-    return Entry(where, secret.name, value, labels=secret.labels, confined_to=secret.confined_to)
+    return Entry(
+        f"batch {batch}",
+        secret.name,
+        value,
+        labels=secret.labels,
+        confined_to=secret.confined_to,
+        generator=secret.generator,
+        length=secret.length,
+    )
 
 
 def _read_lines(start: bytes, rest: BinaryIO) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Reads the values to import from a `.env` file, Kubernetes, Vault, YAML, or a folder of files.
+"""Reads the values to import from a `.env` file, Kubernetes, Vault, YAML, JSON or a folder.
 
 This module detects the format, and refuses encrypted input and unsupported formats. Only the
 entries that the user has selected are validated.
@@ -16,7 +16,7 @@ from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from strongroom.cluster.client.credentials import VALUE_LIMIT, warn_of_additions
+from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.backup_export.export_format import INDEX, MAGIC
 from strongroom.cluster.features.imports.dotenv import read_dotenv
@@ -30,10 +30,12 @@ from strongroom.cluster.features.imports.entries import (
 )
 from strongroom.cluster.features.imports.export import read_export_folder, read_export_stream
 from strongroom.cluster.features.imports.kubernetes import read_flat_yaml, read_kubernetes
+from strongroom.cluster.features.imports.placeholders import begins_with_placeholder
 from strongroom.cluster.features.imports.vault import read_vault
-from strongroom.cluster.host.written_files import decoded, open_secret_file, read_secret_file
+from strongroom.cluster.host.written_files import open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.text import decode_text
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
 """The maximum size of an imported file in bytes. Each value may have 511,999 bytes."""
@@ -65,20 +67,10 @@ _OTHER_FORMATS: Final = {
 These files can look like `.env` files, but have different rules for quotes and escapes. Reading
 them as `.env` files could import wrong passwords.
 """
-_STAND_IN: Final = re.compile(
-    rb"""(?: null | Null | NULL | ~ | \$\(.+\) | "[^"\n]*+" | '[^'\n]*+' ) \s*+\Z
-    | op://                                                  # a reference to 1Password
-    | -----BEGIN[A-Z ]++-----\\n                             # a key with escaped line breaks
-    | .*? (?: \$\( (?: [\w./<-]++[ ] | [A-Za-z_]{3,}+\) )    # a shell's command
-            | \$\{ [A-Z_][A-Z0-9_]++ \}                      # a variable that nothing expanded
-            | \{\{ (?: [ ][\w.] | \w{3,}+\}\} ) )            # a template, as in Ansible
-    """,
-    re.VERBOSE,
+_STILL_ENCODED: Final = re.compile(
+    rb"""(?: "[^"\n]*+" | '[^'\n]*+' ) \s*+\Z | -----BEGIN[A-Z ]++-----\\n""", re.VERBOSE
 )
-"""Matches a value that another program would have replaced, or removed the quotes of.
-
-Only the first line counts, because a whole script or configuration file may have such syntax.
-"""
+"""Matches a value with quotes around it, and a key with escaped line breaks."""
 
 
 def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> list[Entry]:
@@ -147,10 +139,14 @@ def read_content(
     raw = content.reveal()
     content.wipe()
     if encryption := find_whole_encryption(raw):
-        raise encryption.refusal("the file", encryption.advise("", name))
-    text = _decode_text(raw)
+        raise encryption.refusal("the file", encryption.advise(raw, name))
+    try:
+        text = decode_text(raw, "standard input" if name == "-" else name)
+    except InvalidRequest as error:
+        raise InvalidRequest(f"{error.message}, or {STORE_WHOLE_FILE}") from None
     # A file with encrypted values can also have plain ones, and these can be chosen.
-    encryption = find_encryption(text.encode())
+    utf_8 = text.encode()  # without a byte-order mark
+    encryption = find_encryption(utf_8)
     is_empty = True
     try:
         for entry in _read_text(text, form, keys, Path(name).suffix.lower()):
@@ -161,19 +157,9 @@ def read_content(
     except InvalidRequest:
         if encryption is None:
             raise
-        raise encryption.refusal("the file", encryption.advise(text, name)) from None
+        raise encryption.refusal("the file", encryption.advise(utf_8, name)) from None
     if is_empty and encryption is not None:
-        raise encryption.refusal("the file", encryption.advise(text, name))
-
-
-def _decode_text(raw: bytes) -> str:
-    try:
-        text = decoded(raw)
-    except InvalidRequest as error:
-        raise InvalidRequest(f"{error.message}, or {STORE_WHOLE_FILE}") from None
-    if "\0" in text:
-        raise InvalidRequest(f"the file contains NUL bytes; if it is no text, {STORE_WHOLE_FILE}")
-    return text
+        raise encryption.refusal("the file", encryption.advise(utf_8, name))
 
 
 def _read_text(text: str, form: str | None, keys: Collection[str], suffix: str) -> Iterator[Entry]:
@@ -181,9 +167,9 @@ def _read_text(text: str, form: str | None, keys: Collection[str], suffix: str) 
     if form is None and detected == "env" and suffix in _OTHER_FORMATS:
         raise InvalidRequest(
             f"by its name the file is {_OTHER_FORMATS[suffix]}, but this command reads .env files, "
-            f"folders, Kubernetes Secrets and Vault's JSON; {STORE_WHOLE_FILE}, or add --from yaml "
-            "for flat YAML, or --from env if its quotes, backslashes and $ mean what they do in a "
-            ".env file"
+            f"folders, Kubernetes Secrets and JSON; {STORE_WHOLE_FILE}, or add --from yaml for "
+            "flat YAML, or --from env if its quotes, backslashes and $ mean what they do in a .env "
+            "file"
         )
     return READERS[detected](text, frozenset(keys))
 
@@ -204,17 +190,28 @@ def _detect_json_form(text: str) -> str:
         document, _ = next(read_json_documents(text))
     except InvalidRequest:
         return "kubernetes" if '"apiVersion"' in text else "vault"  # YAML takes more than JSON
-    if isinstance(document, list):
-        document = document[0]
-    names = dict(document) if isinstance(document, JsonObject) else {}
-    return "kubernetes" if "apiVersion" in names or "kind" in names else "vault"
+    first = document[0] if isinstance(document, list) else document
+    fields = dict(first) if isinstance(first, JsonObject) else {}
+    # A flat object may have an entry named `kind`, `apiVersion` or `data` too.
+    is_nested = any(isinstance(field, JsonObject | list) for field in fields.values())
+    markers = fields.keys() & {"apiVersion", "kind"}
+    if len(markers) > 1 or (markers and is_nested):
+        return "kubernetes"
+    is_response = "data" in fields and (is_nested or "lease_id" in fields)
+    return "vault" if is_response or isinstance(document, list) else "yaml"
 
 
 def is_doubtful(entry: Entry) -> bool:
-    """Return whether the entry's value is probably not the secret that its author meant."""
-    if entry.labels is not None:  # from an export, so it was a secret already
+    """Return whether a value that is imported as it is may not be what its author meant.
+
+    That excludes an export's values, which were secrets already, and the placeholders of `.env` and
+    YAML files, which are imported only on request.
+    """
+    if entry.is_exported or entry.is_literal or entry.is_placeholder:
         return False
-    return entry.has_foreign_syntax or bool(_STAND_IN.match(entry.value.reveal()))
+    value = entry.value.reveal()
+    is_encoded = bool(_STILL_ENCODED.match(value))
+    return entry.has_doubtful_comment or is_encoded or begins_with_placeholder(value)
 
 
 def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
@@ -245,7 +242,5 @@ def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
             raise InvalidRequest(f"{path.name} is not a file")
         value = read_secret_file(str(found), VALUE_LIMIT, "secret")
         if encryption := find_encryption(value.reveal()):
-            text = value.reveal().decode(errors="replace")
-            raise encryption.refusal(path.name, encryption.advise(text, name=""))
-        warn_of_additions(value, path.name)
-        yield Entry(path.name, path.name, value)
+            raise encryption.refusal(path.name, encryption.advise(value.reveal(), name=""))
+        yield Entry(path.name, path.name, value, is_file=True)

@@ -21,10 +21,12 @@ import yaml
 from strongroom.cluster.features.imports.encrypted import SOPS
 from strongroom.cluster.features.imports.entries import (
     EXPANDED_LIMIT,
+    STORE_WHOLE_FILE,
     Entry,
     is_chosen,
     read_json_documents,
 )
+from strongroom.cluster.features.imports.placeholders import is_placeholder
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -74,8 +76,8 @@ def read_flat_yaml(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
         yield from reader.read_mapping(document)
 
 
-def _split_documents(text: str) -> Iterator[tuple[str, int]]:
-    """Split `text` into pieces for the YAML parser, and yield (piece, first line number).
+def _split_documents(text: str) -> Iterator[tuple[str, int, bool]]:
+    """Split `text` into pieces for the YAML parser, and yield (piece, first line, is JSON).
 
     If `text` is a series of JSON documents, each document becomes one piece. Any other text is
     yielded whole.
@@ -83,7 +85,7 @@ def _split_documents(text: str) -> Iterator[tuple[str, int]]:
     try:
         places = [place for _, place in islice(read_json_documents(text), NODES_LIMIT)]
     except InvalidRequest:
-        yield text, 1
+        yield text, 1, False
         return
     if len(places) == NODES_LIMIT:
         raise _too_many_nodes()
@@ -91,7 +93,7 @@ def _split_documents(text: str) -> Iterator[tuple[str, int]]:
     for place in places:
         line += text.count("\n", counted, place.start)
         counted = place.start
-        yield _JSON_STRING.sub(_as_yaml_string, text[place]), line
+        yield _JSON_STRING.sub(_as_yaml_string, text[place]), line, True
 
 
 def _as_yaml_string(found: re.Match[str]) -> str:
@@ -128,12 +130,13 @@ class _Reader:
     def __init__(self, keys: Collection[str]) -> None:
         self._first_line = 1
         """The line number in the file at which the text currently being parsed starts."""
+        self._is_json = False
         self._keys = keys
         self._bytes_left = EXPANDED_LIMIT
 
     def parse(self, text: str) -> Iterator[yaml.Node]:
-        for document, first_line in _split_documents(text):
-            self._first_line = first_line
+        for document, first_line, is_json in _split_documents(text):
+            self._first_line, self._is_json = first_line, is_json
             yield from _compose(document, first_line)
 
     def read_mapping(self, document: yaml.Node) -> Iterator[Entry]:
@@ -142,12 +145,12 @@ class _Reader:
             if not isinstance(node, yaml.ScalarNode):
                 raise InvalidRequest(
                     f"the value in {where} is a list or a mapping; name the other KEYs to import, "
-                    "or use --from kubernetes for a Secret"
+                    f"use --from kubernetes for a Secret, or {STORE_WHOLE_FILE}"
                 )
-            is_literal = node.tag in _TYPED and _UNAMBIGUOUS.fullmatch(node.value)
-            text = node.value if is_literal or node.tag == _UNSAFE else _read_text(node, where)
+            is_exact = node.tag in _TYPED and _UNAMBIGUOUS.fullmatch(node.value)
+            text = node.value if is_exact or node.tag == _UNSAFE else _read_text(node, where)
             self._count(len(text))
-            yield Entry(where, key, SecretBytes(text.encode()))
+            yield self._mark_placeholder(Entry(where, key, SecretBytes(text.encode())), node)
 
     def read_document(self, document: yaml.Node) -> Iterator[Entry]:
         pending = [(document, "")]
@@ -200,7 +203,19 @@ class _Reader:
             value = _read_text(item, where).encode()
             self._count(len(value))
             value = value if key in plain else _decode_base64(value, where)
-            yield Entry(where, key, SecretBytes(value), namespace, field=key.removeprefix(prefix))
+            entry = Entry(where, key, SecretBytes(value), namespace, field=key.removeprefix(prefix))
+            yield self._mark_placeholder(entry, item) if key in plain else entry
+
+    def _mark_placeholder(self, entry: Entry, node: yaml.Node) -> Entry:
+        """Return `entry` with `is_literal` and `is_placeholder` set from its text in `node`.
+
+        JSON is what other tools print of their secrets, and has no quotes that mark a literal.
+        """
+        if self._is_json or not isinstance(node, yaml.ScalarNode) or node.tag == _NULL:
+            return entry
+        if node.style == "'" or node.tag == _UNSAFE:
+            return entry._replace(is_literal=True)
+        return entry._replace(is_placeholder=is_placeholder(node.value))
 
     def _choose_values(self, node: yaml.Node | None, prefix: str) -> dict[str, yaml.Node]:
         is_usable = node is None or node.tag == _NULL or isinstance(node, yaml.MappingNode)

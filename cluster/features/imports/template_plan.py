@@ -1,18 +1,19 @@
-"""Decides which entries of `secret import --templates` are stored as templates.
+"""Decides which entries of `secret import --service` are stored as templates.
 
-An entry that is already a template remains one, even without `--templates`. Replacing an existing
-file with a template needs `--rotate`, unless the file's content stays the same.
+Stored as one secret, `URL=redis://app:${PASSWORD}@db` would keep the old password after a rotation.
+So a new entry that uses another becomes a template, and remains one. An entry that has a secret
+already is converted only with `--templates`. Replacing an existing file with a template also needs
+`--rotate`, unless the file's content stays the same.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 
 from strongroom.cluster.client.connection import Connection
-from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.imports.entries import Entry
-from strongroom.cluster.features.imports.marked_values import MarkedValues
-from strongroom.cluster.features.imports.replacements import Replacements, hook_of
+from strongroom.cluster.features.imports.replacements import Replacements
 from strongroom.cluster.features.imports.service_files import ServiceFiles
+from strongroom.cluster.features.imports.steps import Plan, Step
 from strongroom.cluster.features.imports.templates import Template, is_template_of, split_entry
 from strongroom.cluster.protocol.api.configs import inspect_config
 from strongroom.cluster.protocol.api.secrets import Secret, inspect_secret
@@ -31,10 +32,10 @@ class TemplatePlan:
     variable are stored as secrets too. They are included here.
     """
     templates: list[Template] = field(default_factory=list)
-    left: dict[str, Entry] = field(default_factory=dict)
-    """The entries that are skipped, because their template must not replace an existing file.
+    left: list[Step] = field(default_factory=list)
+    """The entries whose template must not replace an existing file.
 
-    Each key is the name of the secret or config that provides the existing file.
+    Each step has the name of the secret or config that provides that file.
     """
 
 
@@ -44,7 +45,8 @@ class TemplatePlanner:
 
     connection: Connection
     service: ServiceFiles
-    values: MarkedValues
+    stored: Container[str]
+    """The names of the existing secrets, in lower case."""
     replacements: Replacements
 
     def plan(self, named: Mapping[str, Entry], *, adds_templates: bool) -> TemplatePlan:
@@ -53,18 +55,19 @@ class TemplatePlanner:
         `named` has the entries by secret name. They must be in the file's order, because an entry
         can refer to earlier variables.
 
-        New templates are made only if `adds_templates` is true (`--templates`). Existing templates
-        remain templates in any case.
+        `adds_templates` (`--templates`) also converts the entries that are stored as one secret.
         """
         plan, secret_keys = TemplatePlan(), self.service.get_secret_targets()
         for name, entry in named.items():
             file = self.service.get_file(entry.target)
             is_template = file is not None and file.config and is_template_of(name, file.source)
             is_plain = file is None or (not file.config and file.source.lower() == name.lower())
+            is_new = file is None and name.lower() not in self.stored
+            may_convert = is_new or (adds_templates and is_plain)
             has_variables = any(expansion.key in secret_keys for expansion in entry.expansions)
             if not entry.value:
                 plan.secrets[name] = entry
-            elif not (is_template or (adds_templates and is_plain and has_variables)):
+            elif not (is_template or (may_convert and has_variables)):
                 plan.secrets[name] = entry
                 secret_keys.add(entry.target)
             else:
@@ -76,17 +79,15 @@ class TemplatePlanner:
     def _add(self, plan: TemplatePlan, template: Template, file: ReferenceDraft | None) -> bool:
         """Add `template` to `plan` if that is allowed, and return whether it was added.
 
-        `file` is the service's existing file of the same name, if any. If it cannot safely be
-        replaced, a warning is printed instead.
+        `file` is the service's existing file of the same name, if any.
         """
         replaced: list[Secret] = []
         if file is not None and file.source != template.name:
             files = self.service.get_parts(file.target) if file.config else [file]
             replaced = [self.connection.send(inspect_secret(old.source)) for old in files]
-            reason = _explain_restricted(files, replaced)
-            if reason := reason or self._explain_not_replaced(template, file, replaced):
-                warn(f"{template.entry.where}: {reason}")
-                plan.left[file.source] = template.entry
+            outcome = self._plan_replacement(template, file, files, replaced)
+            if outcome is not Plan.TEMPLATE:
+                plan.left.append(Step(file.source, template.entry, outcome))
                 return False
         # The parts have the text of the secrets that they replace, so they get their protection.
         labels = {key: value for secret in replaced for key, value in secret["labels"].items()}
@@ -98,17 +99,23 @@ class TemplatePlanner:
         plan.templates.append(template)
         return True
 
-    def _explain_not_replaced(
-        self, template: Template, file: ReferenceDraft, old: list[Secret]
-    ) -> str:
-        entry, lost_variables = template.entry, []
-        if file.config:
-            inserts = self.connection.send(inspect_config(file.source)).get("inserts", ())
-            variables = {target for target in inserts if not is_part_of(file.target, target)}
-            lost_variables = sorted(variables - template.variables)
-        elif not hook_of(old[0]) and self.values.find_unchanged([(old[0], entry.value)]):
-            return ""
-        return self.replacements.explain_file_not_replaced(entry, file.source, old, lost_variables)
+    def _plan_replacement(
+        self,
+        template: Template,
+        file: ReferenceDraft,
+        sources: list[ReferenceDraft],
+        secrets: list[Secret],
+    ) -> Plan:
+        """Decide whether `template` replaces `file`, whose text is in `sources` and `secrets`."""
+        entry = template.entry
+        if reason := _explain_restricted(sources, secrets):
+            return self.replacements.refuse(entry, reason)
+        if not file.config:
+            return self.replacements.plan_conversion(entry, secrets[0])
+        inserts = self.connection.send(inspect_config(file.source)).get("inserts", ())
+        variables = {target for target in inserts if not is_part_of(file.target, target)}
+        lost_variables = sorted(variables - template.variables)
+        return self.replacements.plan_other_template(entry, file.source, secrets, lost_variables)
 
 
 def _explain_restricted(files: list[ReferenceDraft], secrets: list[Secret]) -> str:

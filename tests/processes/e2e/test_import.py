@@ -295,9 +295,9 @@ def test_deployer_cannot_import_into_another_teams_service(cluster, red):
     assert list_secrets_and_services(cluster) == before
 
 
-def test_deployer_can_import_the_same_env_file_twice_with_the_templates_flag(cluster, red):
+def test_deployer_can_import_the_same_env_file_with_a_template_twice(cluster, red):
     for _ in range(2):
-        done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
+        done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red")
         assert done.code == 0
         assert done.stderr == ""
     assert set(fetch_sources_by_target(cluster, "linked")) == {"PW", "URL", "URL.part1"}

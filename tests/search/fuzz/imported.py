@@ -6,8 +6,8 @@ from io import BytesIO
 from typing import Final
 
 from strongroom.cluster.features.imports.export import read_export_stream
-from strongroom.cluster.features.imports.formats import read_content
-from strongroom.cluster.features.imports.importing import secret_name
+from strongroom.cluster.features.imports.formats import is_doubtful, read_content
+from strongroom.cluster.features.imports.names import secret_name
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.search.fuzz.target import CANARY, Target
@@ -15,6 +15,7 @@ from tests.search.fuzz.target import CANARY, Target
 
 def _read(form: str | None, keys: tuple[str, ...], data: bytes) -> None:
     for entry in read_content(SecretBytes(data), form, keys):
+        is_doubtful(entry)
         try:
             secret_name(entry.key, "app-")
         except InvalidName:
@@ -39,6 +40,7 @@ _LIST: Final = (
 )
 _KV_1: Final = b'{"data":{"password":"%b","port":5432,"tls":true,"none":null}}' % CANARY
 _KV_2: Final = b'{"data":{"data":{"password":"%b"},"metadata":{"version":2}}}' % CANARY
+_FLAT: Final = b'{"Db:Password":"%b","port":5432,"none":null}' % CANARY
 
 _EXPORT: Final = (
     b'{"strongroom_export":1,"batch":1,"last":false,"secrets":[{"name":"a","value":"%b"}]}\n'
@@ -48,7 +50,10 @@ _EXPORT: Final = (
 
 TARGETS: Final = (
     Target("exported-secrets", lambda data: read_export_stream(b"", BytesIO(data)), (_EXPORT,)),
-    Target("dotenv", _build_reader("env"), (_ENV,), words=(b"$", b"${", b"\\0", b" #", b"export ")),
+    Target(
+        "dotenv", _build_reader("env"), (_ENV,),
+        words=(b"$", b"${", b"\\0", b" #", b"export ", b"\r", b"{{ ", b"$("),
+    ),
     Target(
         "kubernetes-secret", _build_reader("kubernetes"), (_SECRET, _LIST),
         words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!!binary ", b"---\n", b"| \n", b"\t"),
@@ -61,7 +66,9 @@ TARGETS: Final = (
         "vault-secret", _build_reader("vault"), (_KV_1, _KV_2),
         words=(b'"data":{', b"[", b"\\ud800")
     ),
-    Target("import", _build_reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
+    Target(
+        "import", _build_reader(None), (_ENV, _SECRET, _LIST, _KV_1, _FLAT, b"\xef\xbb\xbf" + _ENV)
+    ),
     Target(
         "import-chosen",
         _build_reader(None, "URL", "web-a", "password"), (_ENV, _SECRET, _LIST, _KV_2),

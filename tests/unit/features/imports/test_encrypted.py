@@ -18,7 +18,7 @@ SEALED = "kind: SealedSecret\nmetadata: {name: db}\nspec: {encryptedData: {key: 
 SOPS_ENV = f"PASSWORD={ENC}\nHOST_unencrypted=db\nsops_mac={ENC}\nsops_version=3.13.1\n"
 FILES = [
     ("SOPS", SOPS_ENV),
-    ("SOPS", SOPS_ENV.encode("utf-16")),
+    ("SOPS", SOPS_ENV.encode("utf-8-sig")),
     ("SOPS", f"{SECRET}stringData:\n  a: {ENC}\nsops:\n  mac: {ENC}\n"),
     ("SOPS", f"{SECRET}data:\n  a: {ENC}\n"),
     ("SOPS", f"{SECRET}data:\n  a: {b64encode(SOPS_ENV.encode()).decode()}\n"),

@@ -61,23 +61,62 @@ def test_vault_kv_version_1_and_2_output_is_read(tmp_path: Path) -> None:
     assert read_values(tmp_path, f'{{"data": {{"data": {fields}, "metadata": {{}}}}}}') == expected
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_with_byte_order_mark_utf_16_or_crlf_are_read(tmp_path: Path, encoding: str) -> None:
+def test_files_with_byte_order_mark_or_crlf_are_read(tmp_path: Path) -> None:
+    encoding = "utf-8-sig"
     assert read_values(tmp_path, "A=é\r\nB='1'\r\n".encode(encoding)) == {
         "A": "é".encode(),
         "B": b"1",
     }
     assert len(read_values(tmp_path, MANIFEST.replace("\n", "\r\n").encode(encoding))) == 4
+    assert read_values(tmp_path, '{\r\n"A": "1"\r\n}\r\n'.encode(encoding)) == {"A": b"1"}
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32", "latin-1"])
+def test_file_in_another_encoding_is_refused_by_its_name(tmp_path: Path, encoding: str) -> None:
+    message = read_refusal(tmp_path, "A=é\n".encode(encoding))
+    assert message.startswith("a file is not UTF-8 text; save it as UTF-8")
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("# c\rA=new\r", 1),
+        ("A=old\n# c\rA=new\n", 2),
+        ("A=old\nB=1 # c\rA=new\n", 2),
+        ("A=old\nB='1\n2' # c\r  A=new\n", 3),
+        ("A=old\nB=\rA=new\n", 2),
+        ("A=old\nB=1\r\rA=new\n", 2),
+        ("A=old\nB='1'\rA=new\n", 2),
+    ],
+)
+@pytest.mark.parametrize("keys", [(), ("A",)])
+def test_lone_carriage_return_hides_no_dotenv_entry(tmp_path, text, line, keys) -> None:
+    assert f"line {line} contains a carriage return" in read_refusal(tmp_path, text, None, *keys)
+
+
+def test_carriage_return_that_hides_nothing_is_read_as_compose_reads_it() -> None:
+    entries = list(read_dotenv("# c\r\r\nA='1\r2' # c\r\n\rB=\"1\r\n2\"\r\nC=3\r"))
+    assert [entry.value.reveal() for entry in entries] == [b"1\r2", b"1\r\n2", b"3"]
+    assert [bool(entry.ambiguity) for entry in entries] == [True, True, False]
+
+
+@pytest.mark.parametrize("other", ["Db:Port", "kind", "apiVersion", "data"])
+def test_flat_json_object_is_read_without_a_flag(tmp_path: Path, other: str) -> None:
+    text = json.dumps({"password": "pa$$ #x", other: 5432, "old": None})
+    assert read_values(tmp_path, text) == {"password": b"pa$$ #x", other: b"5432", "old": b""}
 
 
 @pytest.mark.parametrize(
     ("content", "form", "reason"),
     [
         (b"A=\xe9", None, "not UTF-8"),
-        (b"A=\0", None, "NUL"),
+        (b"A=\0", None, "not UTF-8"),
         (b"A=1\n" * (FILE_LIMIT // 4 + 1), None, "more than 4 MiB"),
         ("".join(f"A{number}=1\n" for number in range(ENTRIES_LIMIT + 1)), None, "more than 1,000"),
-        ('{"data": 1}', None, "contains no secret"),
+        ('{"data": 1}', "vault", "contains no secret"),
+        ('{"lease_id": "", "data": null}', None, "contains no secret"),
+        ('[{"key": "a", "value": "c4n4ry"}]', None, "contains no secret"),
+        ('{"a": "c4n4ry",\n"a": "c4n4ry"}', None, "line 2 is there twice"),
         ('{"data": {"a": ["b"]}}', None, "field 1 contains fields itself"),
         ('{"data": {"a": "\\ud800"}}', None, "field 1 is not valid text"),
         ('{\n"data": c4n4ry}', None, "line 2 is not valid JSON"),
@@ -124,7 +163,6 @@ def test_folder_import_reads_exact_bytes_and_skips_hidden_files_and_folders(
     warned = capsys.readouterr().err
     assert ".pgpass is hidden and left out; store the file as one value" in warned
     assert "more is a folder and left out" in warned
-    assert "password.txt ends with a newline" in warned
 
 
 def test_folder_import_refuses_outside_symlinks_and_named_pipes(tmp_path: Path) -> None:
@@ -301,8 +339,8 @@ def test_invalid_fields_and_files_are_ignored_unless_selected_for_import(tmp_pat
         ("credentials", "[default]\npassword = c4n4ry\n", "begins a section"),
         ("app.properties", "password=c4n4ry\\\\\n", "is Java properties"),
         ("app.yml", "password: c4n4ry$$\n", "is YAML"),
-        ("key.json", '{"private_key": "c4n4ry"}', "contains no secret"),
-        ("key.der", "c4n4ry\0", "NUL bytes"),
+        ("key.json", '{"web": {"key": "c4n4ry"}}', "a list or a mapping"),
+        ("key.der", "c4n4ry\0", "not UTF-8"),
     ],
 )
 def test_error_for_an_unsupported_file_format_suggests_secret_create(

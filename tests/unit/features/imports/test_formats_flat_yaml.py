@@ -1,14 +1,11 @@
-"""Tests that `secret import --from yaml` never alters a value, and rarely warns needlessly."""
+"""Tests that `secret import --from yaml` never alters a value."""
 
 import json
 import random
-import string
 
 import pytest
 import yaml
 
-from strongroom.cluster.features.imports.formats import is_doubtful, read_content
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.features.imports.reading import read_refusal, read_values
 
 
@@ -41,19 +38,3 @@ def test_yaml_value_of_ambiguous_type_is_an_error_only_if_selected_for_import(tm
 @pytest.mark.parametrize("text", ["A=c4n4ry\nB=2\n", "kind: Secret\ndata: {a: c4n4ry}\n"])
 def test_import_as_flat_yaml_refuses_dotenv_and_kubernetes_files(tmp_path, text):
     assert "c4n4ry" not in read_refusal(tmp_path, text, "yaml")
-
-
-def count_doubtful(text, form):
-    return sum(map(is_doubtful, read_content(SecretBytes(text.encode()), form)))
-
-
-def test_import_rarely_mistakes_a_random_password_for_a_placeholder():
-    draw = random.Random(0)
-    signs = string.ascii_letters + string.digits + string.punctuation
-    passwords = {f"k{n}": "".join(draw.choices(signs, k=24)) for n in range(10_000)}
-    assert count_doubtful(json.dumps(passwords), "yaml") < 10
-
-
-def test_import_does_not_mistake_ordinary_dotenv_values_for_placeholders():
-    text = 'A=*x\nB=!x\nC=nullable\nD=x # note\nE: "&x"\nF=${A}\nG="#!/bin/sh\necho $(id -u)"\n'
-    assert count_doubtful(text, "env") == 0

@@ -1,0 +1,58 @@
+"""Recognises text that stands for a value, such as `op://shop/db/password` or `{{ password }}`.
+
+People write `.env` and YAML files for a tool that replaces such text. An import does not replace
+it, so the placeholder would become the password. Single quotes say that the text is the value.
+
+A generated password may contain `$`, braces and parentheses. So only complete forms match, with a
+name of several characters. This module does no I/O.
+"""
+
+import re
+from typing import Final
+
+from strongroom.cluster.features.imports.entries import Entry
+
+_PLACEHOLDER: Final = re.compile(
+    rb"""
+    # as the whole value
+      (?: null | Null | NULL | ~
+        | \$\(.+\) | `[\w./-]++[ ].+`                      # a shell's command
+        | \$[A-Z]{3,}+ | \$[A-Z][A-Z0-9]*+_[A-Z0-9_]++     # a variable, as for envsubst
+        | \$\{[\w.-]++\}                                   # or for Spring and Terraform
+        | \{\{.+\}\} | <%=.+%>                             # a template, as in Helm or Rails
+        | <path:[^>]++> | %env\([\w:]++\)%                 # Argo CD, Symfony
+      ) \s*+\Z
+    # at its start: a reference to 1Password, or for vals, Bank-Vaults or Azure
+    | op:// | ref\+\w++:// | vault:[\w./-]++\# | @Microsoft\.KeyVault\(
+    # anywhere in its first line
+    | .*? (?: \$\( (?: [\w./<-]++[ ] | [A-Z_]{4,}+\) | [a-z_]{3,}+\) )
+            | \$\{ (?: [A-Z_][A-Z0-9_]{2,}+ | [a-z_][a-z_.]{3,}+ ) (?: \} | :[^${}\n]*+\} )
+            | \{\{ (?: -?[ ][\w.] | \.?[A-Za-z_][\w.]{2,}+\}\} ) )
+    """,
+    re.VERBOSE,
+)
+
+
+def begins_with_placeholder(value: bytes) -> bool:
+    """Return whether the first line of `value` has text that another tool would replace."""
+    return bool(_PLACEHOLDER.match(value))
+
+
+def is_placeholder(text: str) -> bool:
+    """Return whether `text` is one line with text that another tool would replace.
+
+    Several lines do not count, because a whole script or configuration file may have such syntax.
+    """
+    return "\n" not in text.strip() and begins_with_placeholder(text.strip().encode())
+
+
+def explain_placeholder(entry: Entry) -> str:
+    """Return why `entry` must not be stored if it is a placeholder, or else ""."""
+    if not entry.is_placeholder:
+        return ""
+    # One text for all forms: to name the form would show a part of the value, or all of it.
+    return (
+        f"{entry.key} looks like another tool's placeholder, and not like the secret itself; write "
+        "the value that it stands for, or if it is the value, put it in single quotes or add "
+        "--raw; see docs/how-to/imports.md#placeholders"
+    )
