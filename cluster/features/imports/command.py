@@ -2,7 +2,13 @@
 
 from argparse import Namespace
 
-from strongroom.cluster.cli.shared.arguments import Verbs, add_labels, add_waiting, set_api_handler
+from strongroom.cluster.cli.shared.arguments import (
+    Verbs,
+    add_labels,
+    add_waiting,
+    not_empty,
+    set_api_handler,
+)
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -11,12 +17,13 @@ def add_verbs(verbs: Verbs) -> None:
         "import",
         help="import secrets from a .env file, a directory, Kubernetes or Vault",
         description="Imports a .env file (read as docker compose reads it), the files in a "
-        "directory, Kubernetes Secrets in YAML, or the output of `vault kv get "
-        "-format=json`. Before anything is stored, the input is validated and "
-        "compared with the secrets that you can see. A name that another team uses is "
-        "detected only when it is stored: that value is skipped, and the exit code is "
-        "1. Run the command again to complete an interrupted import. It waits for the "
-        "nodes only with --service or --timeout.",
+        "directory, a flat JSON object, Kubernetes Secrets in YAML, or the output of `vault kv "
+        "get -format=json`, and waits for the nodes. It stores the file's edits, or exits with an "
+        "error. An entry that has not been edited since its last import is skipped if its secret "
+        "was rotated meanwhile. Before anything is stored, the input is validated and compared "
+        "with the secrets that you can see. A name that another team uses is detected only when "
+        "it is stored: that value is left out, and the exit code is 1. Run the command again to "
+        "complete an interrupted import.",
     )
     imported.add_argument(
         "file", metavar="FILE", help="the file or directory to import; - is standard input"
@@ -31,29 +38,32 @@ def add_verbs(verbs: Verbs) -> None:
         "--from",
         dest="form",
         choices=("env", "kubernetes", "vault", "yaml"),
-        help="the file's format (default: detected from its content); yaml is flat YAML or JSON "
-        "with NAME: VALUE, and is never detected",
+        help="the file's format (default: detected from its content); yaml is flat YAML with "
+        "NAME: VALUE, which is never detected",
     )
-    imported.add_switch(
-        "--dry-run",
-        help="only show what would be imported; does not check your permissions, or names that "
-        "other teams use",
-    )
+    imported.add_switch("--dry-run", help="only show what would be imported, or refused")
     imported.add_switch(
         "--rotate",
-        help="rotate existing secrets to the values in the file, also those that were rotated "
-        "since the last import; name the KEYs that you changed",
+        help="rotate existing secrets to the edited values; with KEYs, or for an export, also "
+        "replace values that were rotated since the last import",
+    )
+    imported.add_switch(
+        "--raw",
+        help="store the files of a directory byte for byte, even a blank line or a final line "
+        "break; accept values that look like another tool's placeholder",
     )
     imported.add_argument(
         "--service",
+        type=not_empty,
         metavar="NAME",
-        help="also create or extend this service, with each file named as its variable, and wait "
-        "for its nodes; see `strongroom-agent exec --secrets-as-env --restart-on-change`",
+        help="also create or extend this service, with each file named as its variable; see "
+        "`strongroom-agent exec --secrets-as-env --restart-on-change`",
     )
     imported.add_switch(
         "--templates",
-        help="with --service: store an entry that uses another, such as URL=...${PASSWORD}..., as "
-        "a template that follows the other's rotations; also converts an earlier import",
+        help="with --service: also turn an entry that an earlier import stored as one secret into "
+        "a template, if it uses another, as URL=...${PASSWORD}... does; a new entry always "
+        "becomes one",
     )
     imported.add_argument(
         "--prefix",
