@@ -20,7 +20,7 @@ from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.project import environment_of, mapping
 from strongroom.cluster.features.adopt.storing import fetch_own_secrets
 from strongroom.cluster.features.adopt.waiting import is_complete
-from strongroom.cluster.features.imports.marked_values import MarkedValues
+from strongroom.cluster.features.imports.imported_values import ImportedValues
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 from strongroom.cluster.protocol.api import services
 from strongroom.cluster.protocol.api.secrets import Secret
@@ -147,7 +147,7 @@ def _have_same_original(
     if len(values) != 1:
         return False
     value = SecretBytes(values.pop().encode(errors="surrogateescape"))
-    return MarkedValues(connection).find_unchanged((secret, value) for secret in pair) == names
+    return ImportedValues(connection).find_unchanged((secret, value) for secret in pair) == names
 
 
 def _read_mounted(connection: Connection, adoption: Adoption, secret: str) -> Iterator[bytes]:

@@ -23,8 +23,8 @@ from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.planning import Plan
 from strongroom.cluster.features.adopt.rotation import Rotation
 from strongroom.cluster.features.imports import ownership
-from strongroom.cluster.features.imports.marked_values import MarkedValues, Value
-from strongroom.cluster.pki.value_mark import salt_of
+from strongroom.cluster.features.imports.imported_values import ImportedValues, Value, is_imported
+from strongroom.cluster.pki.key_digest import digest_with_key
 from strongroom.cluster.protocol import errors, read_once
 from strongroom.cluster.protocol.api import configs, secrets, services
 from strongroom.cluster.protocol.api.declaration import ApiRequest
@@ -77,8 +77,8 @@ def derive_owner(connection: Connection, project: str, node: str, directory: Pat
 
     The value is derived from the operator's private key, so a repeated run gets the same value.
     """
-    mark = salt_of(connection.context.key_pem, f"adopted {project} {node} {directory}")
-    return f"{project[:64]}@{mark[:10].hex()}"
+    digest = digest_with_key(connection.context.key_pem, f"adopted {project} {node} {directory}")
+    return f"{project[:64]}@{digest[:10].hex()}"
 
 
 def is_owned(labels: Mapping[str, str], owner: str) -> bool:
@@ -120,7 +120,7 @@ class Objects:
         pages = connection.pages
         existing_secrets = _fetch_secrets(connection)
         self._secrets = {secret["name"].lower(): secret for secret in existing_secrets}
-        self._marked = MarkedValues(connection)
+        self._imported = ImportedValues(connection)
         existing_configs = [
             config for page in pages(configs.list_configs()) for config in page["configs"]
         ]
@@ -159,10 +159,10 @@ class Objects:
         values = {}
         for original in originals:
             secret = self._secrets.get(original.secret.lower())
-            if secret and len(secret["versions"]) == 1 and self._marked.is_own_import(secret):
+            if secret and len(secret["versions"]) == 1 and is_imported(secret):
                 value = SecretBytes(original.value.encode(errors="surrogateescape"))
                 values[secret["name"]] = secret, value
-        return sorted(values.keys() - self._marked.find_unchanged(values.values()))
+        return sorted(values.keys() - self._imported.find_unchanged(values.values()))
 
     def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
         """Return the adopted services whose helper script is missing or outdated.
@@ -210,7 +210,7 @@ class Objects:
             for name, value in self._values.items()
             if self._exists("secret", name)
         }
-        unchanged = self._marked.find_unchanged(present.values())
+        unchanged = self._imported.find_unchanged(present.values())
         for name in present:
             if name not in unchanged:
                 raise errors.AlreadyExists(
@@ -274,7 +274,7 @@ class Objects:
         if any(self._read_once.get(secret.name) == read_once.KEY for secret in missing):
             # Older managers would keep only one earlier value of an encryption key.
             require_upgraded_managers(self._connection)
-        with closing(self._marked.store(missing)) as responses:
+        with closing(self._imported.store(missing)) as responses:
             for secret, response in zip(missing, responses, strict=True):
                 if response is None:  # its labels hide it from this operator
                     raise _foreign("secret", secret.name)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.secrets.value_marks import compared_names
+from strongroom.cluster.control.rules.secrets.comparisons import compared_names
 from strongroom.cluster.control.rules.services.attachments import described_resources
 from strongroom.cluster.protocol.audit_changes import EVICTED_NODE, TASK
 from strongroom.cluster.store.records.audit import AuditEntry

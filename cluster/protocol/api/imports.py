@@ -1,18 +1,16 @@
-"""Operations that import secret values together with a *mark*.
+"""Operations that store imported secret values, and compare a file's values with the stored ones.
 
-A mark is a keyed digest, with which the sender can later check whether a stored value is still the
-same. Source: ADR 0028.
-
-No response contains a mark.
+No response contains a value or a digest. Source: ADR 0028.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from enum import StrEnum
+from typing import Final, NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 from strongroom.cluster.protocol.api.secrets import SecretCreated, SecretRotated
+from strongroom.cluster.protocol.value_lines import Dropped
 
-MARK_BYTES: Final = 32
 CREATED_AT_ONCE: Final = 32
 """The maximum number of secrets that one request creates.
 
@@ -20,6 +18,31 @@ They must all fit into one store transaction, which is limited to 128 operations
 """
 ROTATED_AT_ONCE: Final = 16
 COMPARED_AT_ONCE: Final = 50
+MAX_MISSES: Final = 10
+"""How many different wrong values may be compared with one version. This limits guessing."""
+
+
+class Verdict(StrEnum):
+    """What an imported entry means for an existing secret."""
+
+    SAME = "same"
+    """It is the current value."""
+    CHANGED = "changed"
+    """It may replace the current value."""
+    STALE = "stale"
+    """It is an earlier value that the file still has, and a rotation has replaced it."""
+    ROLLED_BACK = "rolled-back"
+    """It is the last imported value, whose rollout has rolled it back."""
+    UNSURE = "unsure"
+    """It may be stale: the secret was rotated by other means, and its last import is not known."""
+    LEAKED = "leaked"
+    """It is a value that has leaked."""
+    HOOK = "hook"
+    """It is another value for a secret that only its hook changes."""
+    EXHAUSTED = "exhausted"
+    """It was not compared, because too many wrong values were."""
+    FORBIDDEN = "forbidden"
+    """It was not compared, because the caller controls no secret of this name."""
 
 
 class WithNonce(Body):
@@ -34,48 +57,73 @@ class WithNonce(Body):
     """
 
 
-class MarkedName(Body):
-    """A secret's name, with a keyed digest (`mark`) of a value for that secret."""
+class ImportedName(Body):
+    """The secret that an imported entry is for."""
 
     name: str
-    mark: bytes
-    """A 32-byte digest of the secret value, such as an HMAC, that only the sender can compute."""
+    mark: bytes = b""
+    """Ignored: managers compare the values themselves."""
 
 
-class MarkedValue(MarkedName):
-    """A new value for the named secret, with a keyed digest (`mark`) of the value."""
+class ImportedSecret(ImportedName):
+    """A secret to create."""
 
     value: bytes
-
-
-class MarkedSecret(MarkedValue):
-    """A secret to create, with a keyed digest (`mark`) of its value."""
-
     labels: Sequence[str] = ()
     """The secret's labels, each as `KEY=VALUE`."""
     confine: Sequence[str] = ()
     """Constraints that a node must satisfy to get the secret."""
+    generator: str = ""
+    """The kind of value that a manager once generated for the secret, if an export says so."""
+    length: int = 0
 
 
-class MarkedSecrets(WithNonce):
-    """A request to import between 1 and 32 new secrets."""
+class ImportedEntry(ImportedName):
+    """What an import knows about an entry for an existing secret, apart from its value."""
 
-    secrets: Sequence[MarkedSecret]
+    named: bool = False
+    """Whether the user asked for this entry in particular, so that it may undo a rotation."""
+    dropped: Sequence[Dropped] = ()
+    """What the sender removed from the value's line: `bom`, `cr` or `lf`.
 
-
-class MarkedValues(WithNonce):
-    """New values for 1 to 16 secrets."""
-
-    secrets: Sequence[MarkedValue]
-
-
-class MarkedNames(WithNonce):
-    """A request to check whether up to 50 distinct secrets have the expected values.
-
-    Each entry has a secret's name, and a keyed digest (mark) of the expected value.
+    If the current value has these bytes too, and is otherwise equal, it counts as the same.
     """
 
-    secrets: Sequence[MarkedName]
+
+class ImportedValue(ImportedEntry):
+    """A new value for an existing secret."""
+
+    value: bytes
+
+
+class ComparedValue(ImportedEntry):
+    """A value to compare with that of an existing secret."""
+
+    value: bytes = b""
+    """Without a value, the entry is ignored."""
+
+
+class ImportedSecrets(WithNonce):
+    """A request to import between 1 and 32 new secrets."""
+
+    secrets: Sequence[ImportedSecret]
+
+
+class ImportedValues(WithNonce):
+    """New values for 1 to 16 secrets."""
+
+    secrets: Sequence[ImportedValue]
+
+
+class Comparisons(WithNonce):
+    """A request to compare values with those of up to 50 distinct secrets."""
+
+    secrets: Sequence[ComparedValue]
+    remember: bool = False
+    """Whether an entry that equals the current value counts as the last imported one from now on.
+
+    An import sets this, and its dry run does not.
+    """
 
 
 class SecretsImported(Written):
@@ -90,44 +138,60 @@ class VersionsImported(Written):
     secrets: list[SecretRotated]
 
 
-class MarksCompared(Written):
-    """The result of checking whether secrets still have the values that the caller stored."""
+class Comparison(TypedDict):
+    """What one imported entry means for its secret."""
+
+    name: str
+    verdict: str
+    """`same` as the current value; `changed`, so it may replace that; or else why it must not.
+
+    `stale` and `rolled-back`: it is an earlier value, which was replaced or rolled back.
+    `unsure`: the secret was rotated by other means, and its last import is not known. `leaked`: the
+    value has leaked. `hook`: only its hook changes the secret. `exhausted` and `forbidden`: it was
+    not compared, after too many wrong values or for lack of control.
+    """
+    version: NotRequired[int]
+    """With `rolled-back`, the version that had the value."""
+    leak: NotRequired[str]
+    """With `leaked`, the reason, as the predicate of a sentence about the value."""
+    store_again: NotRequired[bool]
+    """With `same` and a named entry: storing it would replace a lost or revoked version."""
+
+
+class ValuesCompared(Written):
+    """The result of comparing imported entries with the secrets' values."""
 
     same: list[str]
-    """The secrets whose primary version matches the value digest (mark) in the request."""
+    """The secrets whose primary version has the value in the request."""
     request_ids: dict[str, str]
-    """A fallback for secrets that have no stored mark, keyed by the secret's name.
-
-    Each value is the id of the request that stored the primary version. Older imports embedded the
-    mark in that id, so the client can check it there.
-    """
+    """Always empty."""
+    secrets: list[Comparison]
+    """One result for each entry that has a value, in the order of the request."""
 
 
 @operation("POST", "/v1/imports/secrets", status=201)
-def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
+def import_secrets(*, body: ImportedSecrets) -> SecretsImported:
     """Create several secrets atomically.
 
-    Each value comes with a keyed digest (mark) for later comparison. One rejected secret fails the
-    whole request. In that case, retry the secrets one by one.
+    Each secret remembers its value as the last imported one. One rejected secret fails the whole
+    request. In that case, retry the secrets one by one.
     """
 
 
 @operation("POST", "/v1/imports/versions")
-def import_versions(*, body: MarkedValues) -> VersionsImported:
+def import_versions(*, body: ImportedValues) -> VersionsImported:
     """Rotate several secrets to new values atomically.
 
-    Each value comes with a keyed digest (mark) for later comparison. One rejected secret fails the
-    whole request. In that case, retry the secrets one by one.
+    An entry that is not `named` is compared first, and refused unless its verdict is `same` or
+    `changed`. One rejected secret fails the whole request. In that case, retry the secrets one by
+    one.
     """
 
 
 @operation("POST", "/v1/imports/comparisons")
-def compare_marks(*, body: MarkedNames) -> MarksCompared:
-    """Check whether secrets still have the values that the caller imported.
+def compare_values(*, body: Comparisons) -> ValuesCompared:
+    """Find out what importing each value would mean, without storing it.
 
-    The request has a keyed digest (mark) of each expected value. The caller must have stored the
-    secret's primary version, and must still be allowed to change the secret. To prevent guessing, a
-    version stops matching after 10 wrong marks.
-
-    Send an empty list to test whether the cluster supports marks.
+    The caller must control the secret. To prevent guessing, a version is no longer compared after
+    10 different wrong values.
     """

@@ -2,7 +2,6 @@
 
 import pytest
 
-from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import new_name
 from strongroom.cluster.protocol.errors import AlreadyExists
 from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
@@ -26,16 +25,12 @@ def build_renewal_handler(authority, manager, role="admin"):
     )
 
 
-@pytest.mark.parametrize("imports", [True, False])
 def test_certificate_renewal_warns_once_that_copies_of_the_old_certificate_will_expire(
-    run, authority, manager, expiry, imports
+    run, authority, manager, expiry
 ):
-    if imports:
-        ContextFiles(read_settings()).remember_import("lab")
     manager.on("POST /v1/renew", build_renewal_handler(authority, manager))
     first, second = (run("secret", "ls", "--format", "json") for _ in range(2))
     assert expiry in first.err
-    assert ("--rotate" in first.err) == imports
     assert first.code == 0
     assert first.out == second.out
     assert second.err == ""
@@ -53,7 +48,6 @@ def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry
     manager.on("POST /v1/renew", (503, {"code": "no_quorum", "message": "no majority"}))
     errors = run("secret", "ls").err
     assert expiry in errors
-    assert "--rotate" not in errors
 
 
 def test_error_for_a_duplicate_context_name_first_suggests_choosing_a_different_name(

@@ -12,5 +12,6 @@ moment. Each value is a numbered version, and a replaced version stays valid for
     last_good       the last version that worked, which outlasts the failures of newer ones
     leaks           why no rollback or pin brings a leaked or revoked version back
     ownership       whose services have a say in the rotation of a shared secret
-    value_marks     how a repeated import recognises an unchanged value without reading it
+    comparisons     who may ask whether a secret has a certain value, and how often
+    imports         whether an imported entry is an edit, or a stale value
 """

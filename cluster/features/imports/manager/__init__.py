@@ -1,7 +1,7 @@
 """The manager's side of `secret import`.
 
-Each imported value is stored with a keyed digest, called its *mark*. A later import compares marks
-to find out which values are unchanged.
+A manager compares a file's values with the stored ones, and says which are unchanged, edited or
+stale (`entries`). It then stores the new values in batches (`operations`).
 """
 
 from typing import Final

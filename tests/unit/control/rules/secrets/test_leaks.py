@@ -5,11 +5,10 @@ import pytest
 from strongroom.cluster.control.operations.rollouts import RolloutActions, RolloutStatus
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.rules.secrets import last_good
-from strongroom.cluster.control.rules.secrets.value_marks import checked_mark
-from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
+from strongroom.cluster.features.imports.manager.entries import Entry
+from strongroom.cluster.features.imports.manager.operations import Imports
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.reporting.object_findings import exposed_secrets, revoked_pins
-from strongroom.cluster.protocol.api.imports import MARK_BYTES
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback, VersionTerms
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict
@@ -45,8 +44,7 @@ async def roll_back(lab, to=None):
 
 
 async def import_values(lab, **values):
-    mark = checked_mark(bytes(MARK_BYTES))
-    versions = [NewVersion(name, SecretBytes(value), mark) for name, value in values.items()]
+    versions = [Entry(name, SecretBytes(value), is_named=True) for name, value in values.items()]
     await Imports(lab.requests, lab.secrets).rotate(lab.context(), versions)
 
 
@@ -75,7 +73,7 @@ async def test_rollbacks_between_later_versions_mark_nothing_as_leaked(leaked):
     assert [await roll_back(leaked) for _ in range(3)] == [3, 4, 3]
 
 
-@pytest.mark.parametrize("value", [b"old", b"stolen", b"stolen\n"])
+@pytest.mark.parametrize("value", [b"old", b"stolen", b"stolen\n", b"\xef\xbb\xbfstolen\r\n"])
 @pytest.mark.parametrize("is_destroyed", [False, True])
 async def test_leaked_value_cannot_be_entered_or_imported_again(leaked, value, is_destroyed):
     if is_destroyed:

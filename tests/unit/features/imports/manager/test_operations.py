@@ -1,7 +1,4 @@
-"""Tests the manager's batch imports, and its limits on comparing marks.
-
-A mark is a keyed digest of a value, by which a repeated import recognises unchanged values.
-"""
+"""Tests the manager's batch imports, and its limits on comparing values."""
 
 import asyncio
 from base64 import b64encode
@@ -11,15 +8,14 @@ import pytest
 
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.requests import Decision
-from strongroom.cluster.control.rules.secrets import value_marks
-from strongroom.cluster.control.rules.secrets.value_marks import MAX_MISMATCHES, checked_mark
+from strongroom.cluster.control.rules.secrets import comparisons
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.imports.manager import operations as imports
-from strongroom.cluster.features.imports.manager.operations import Imports, NewVersion
-from strongroom.cluster.pki.value_mark import private_mark
+from strongroom.cluster.features.imports.manager.entries import Entry
+from strongroom.cluster.features.imports.manager.operations import Imports
+from strongroom.cluster.protocol.api.imports import MAX_MISSES
 from strongroom.cluster.protocol.api.labels import LabelChange
-from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     Conflict,
@@ -36,12 +32,7 @@ from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 
 __all__ = ["lab", "stores"]  # fixtures
 
-KEY = SecretBytes(b"the operator's key")
 RED = {"team": "red"}
-
-
-def compute_mark(name, value):
-    return checked_mark(private_mark(KEY, name, SecretBytes(value)))
 
 
 def build_imports(lab):
@@ -49,8 +40,7 @@ def build_imports(lab):
 
 
 def build_secret(name, value=b"hunter2", labels=RED, confine=()):
-    marked = compute_mark(name, value)
-    return NewSecret.checked(name, labels, SecretBytes(value), confine=confine, mark=marked)
+    return NewSecret.checked(name, labels, SecretBytes(value), confine=confine, is_import=True)
 
 
 async def create_secrets(lab, *secrets, by=DEPLOYER):
@@ -58,13 +48,22 @@ async def create_secrets(lab, *secrets, by=DEPLOYER):
 
 
 async def rotate_secrets(lab, *names, by=DEPLOYER):
-    versions = [NewVersion(name, SecretBytes(b"new"), compute_mark(name, b"new")) for name in names]
+    versions = [Entry(name, SecretBytes(b"new")) for name in names]
     return await build_imports(lab).rotate(lab.context(by), versions)
 
 
+async def compare(lab, by=DEPLOYER, **values):
+    entries = [Entry(name, SecretBytes(value)) for name, value in values.items()]
+    return (await build_imports(lab).compare(lab.context(by), entries, remember=False)).body
+
+
 async def is_same(lab, value, by=DEPLOYER):
-    result = await build_imports(lab).compare(lab.context(by), [("db", compute_mark("db", value))])
-    return result.body["same"] == ["db"]
+    return (await compare(lab, by, db=value))["same"] == ["db"]
+
+
+async def miss(lab, times):
+    for number in range(times):
+        await is_same(lab, b"guess %d" % number)
 
 
 async def list_audit_entries(lab, action):
@@ -151,33 +150,9 @@ async def test_batch_that_removes_the_same_record_twice_is_refused(lab):
         imports._collect_for_one_transaction([removal, removal])
 
 
-async def test_hash_of_an_imported_value_is_deleted_once_the_value_is_no_longer_current(lab):
-    await create_secrets(lab, build_secret("db"))
-    await rotate_secrets(lab, "db")
-    assert await is_same(lab, b"new") is True
-    assert await is_same(lab, b"hunter2") is False
-    await lab.versions.rollback(lab.context(DEPLOYER), "db", Rollback())
-    assert not await is_same(lab, b"new")
-    assert [version.mark for version in lab.view.secret_by_name("db").record.versions] == [
-        None,
-        None,
-    ]
-
-
-async def test_only_the_creator_of_a_secret_is_told_the_id_of_the_creating_request(lab):
-    context = lab.context(DEPLOYER)
-    await lab.secrets.create(context, "db", RED, SecretBytes(b"hunter2"))
-    marks = [("db", compute_mark("db", b"hunter2")), ("absent", compute_mark("absent", b"x"))]
-    for by, ids in ((DEPLOYER, {"db": context.request_id}), (ADMIN, {})):
-        body = (await build_imports(lab).compare(lab.context(by), marks)).body
-        assert body["same"] == []
-        assert body["request_ids"] == ids
-
-
 async def test_checking_a_guess_of_a_secret_value_is_audited_but_emits_no_event(lab):
     await create_secrets(lab, build_secret("db"), build_secret("web"))
-    marks = [("db", compute_mark("db", b"guess")), ("web", compute_mark("web", b"hunter2"))]
-    await build_imports(lab).compare(lab.context(DEPLOYER), marks)
+    await compare(lab, db=b"guess", web=b"hunter2")
     assert await list_audit_entries(lab, "secret.compare") == [
         ("secret", "same: web; different: db")
     ]
@@ -193,8 +168,7 @@ async def test_audit_log_filtered_by_secret_includes_attempts_to_guess_the_value
         build_secret("db-2"),
         build_secret("different"),
     )
-    marks = [("db", compute_mark("db", b"guess")), ("web", compute_mark("web", b"hunter2"))]
-    await build_imports(lab).compare(lab.context(DEPLOYER), marks)
+    await compare(lab, db=b"guess", web=b"hunter2")
     for name, count in (("db", 1), ("web", 1), ("db-2", 0), ("different", 0)):
         wanted = AuditFilter(action="secret.compare", resource=f"secret/{name}")
         found = await AuditQuery(lab.requests).read(AUDITOR, wanted)
@@ -205,93 +179,130 @@ async def test_audit_log_filtered_by_secret_includes_attempts_to_guess_the_value
 async def test_keyed_hashes_of_imported_values_appear_in_no_response_or_audit_entry(lab):
     shown = [
         (await create_secrets(lab, build_secret("db"))).body,
-        (
-            await build_imports(lab).compare(
-                lab.context(DEPLOYER), [("db", compute_mark("db", b"hunter2"))]
-            )
-        ).body,
+        await compare(lab, db=b"hunter2"),
+        await compare(lab, db=b"guess"),
         lab.secrets.inspect(ADMIN, "db"),
         lab.versions.list(ADMIN, "db"),
         await AuditQuery(lab.requests).read(AUDITOR, AuditFilter()),
     ]
     record = lab.view.secret_by_name("db").record
-    digest = record.primary.mark.digest
     text = msgspec.json.encode(shown).decode() + repr(record)
     assert not [
         encoded
+        for digest in (record.last_import.digest, *record.primary.misses.digests)
         for encoded in (digest.hex(), b64encode(digest).decode(), repr(digest))
         if encoded in text
     ]
 
 
 @pytest.mark.threat("T-175")
-@pytest.mark.control("T-175", without="cluster/control/rules/secrets/value_marks.py::may_compare")
-async def test_only_the_operator_who_imported_a_secret_may_check_a_guess_of_its_value(
-    lab, monkeypatch
-):
-    """An operator who imported a secret may ask whether it still has a given value, by sending a
-    keyed hash. Other operators, and an importer who has lost access, must get no confirmation even
-    if they know the hash key. Otherwise they could test guesses.
-    """
+@pytest.mark.control("T-175", without="cluster/control/rules/secrets/comparisons.py::may_compare")
+async def test_only_those_who_control_a_secret_may_check_a_guess_of_its_value(lab, monkeypatch):
+    """Others get the same answer as for a secret that does not exist, and use up no guesses."""
     await create_secrets(lab, build_secret("db"))
-    assert await is_same(lab, b"hunter2")
-    assert not await is_same(lab, b"hunter2", by=ADMIN)
+    assert await is_same(lab, b"hunter2", by=ADMIN)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
-    assert not await is_same(lab, b"hunter2")
+    results = (await compare(lab, db=b"hunter2", absent=b"x"))["secrets"]
+    assert [result["verdict"] for result in results] == ["forbidden", "forbidden"]
+    await miss(lab, MAX_MISSES + 1)
+    assert await is_same(lab, b"hunter2", by=ADMIN)
     monkeypatch.setattr(imports, "may_compare", lambda *_: True)
     assert await is_same(lab, b"hunter2")
-    assert await is_same(lab, b"hunter2", by=ADMIN)
 
 
 @pytest.mark.threat("T-176")
-@pytest.mark.control(
-    "T-176", without="cluster/control/rules/secrets/value_marks.py::MAX_MISMATCHES"
-)
+@pytest.mark.control("T-176", without="cluster/control/rules/secrets/comparisons.py::is_exhausted")
 async def test_limit_on_wrong_guesses_of_a_secret_value_is_shared_by_all_managers(
     lab, stores, monkeypatch
 ):
     await create_secrets(lab, build_secret("db"))
     second = ControlLab(stores, await stores.open("m2", "b2"))
-    wrong = [b"guess %d" % number for number in range(2 * MAX_MISMATCHES)]
+    wrong = [b"guess %d" % number for number in range(2 * MAX_MISSES)]
     await asyncio.gather(*(is_same((lab, second)[n % 2], guess) for n, guess in enumerate(wrong)))
     details = [detail for _, detail in await list_audit_entries(lab, "secret.compare")]
-    assert details.count("different: db") == MAX_MISMATCHES
+    assert details.count("different: db") == MAX_MISSES
     restarted = ControlLab(stores, await stores.open("m1", "b3"))
     assert not await is_same(restarted, b"hunter2")
-    monkeypatch.setattr(value_marks, "MAX_MISMATCHES", 1_000)
+    monkeypatch.setattr(comparisons, "is_exhausted", lambda _secret: False)
     assert await is_same(restarted, b"hunter2")
 
 
 @pytest.mark.threat("T-176")
 async def test_each_correct_guess_of_a_secret_value_is_committed_in_its_own_transaction(lab):
-    """An importer may ask whether a secret has a given value, but may be wrong only a few times. If
-    a correct guess could share a transaction with others, it could overtake queued wrong guesses
-    and be confirmed before they reach that limit.
+    """If a correct guess could share a transaction with others, it could overtake queued wrong
+    guesses, and be confirmed before they reach the limit.
     """
     await create_secrets(lab, build_secret("db"))
-    marks = [("db", compute_mark("db", b"hunter2"))]
-    results = await asyncio.gather(
-        *(
-            build_imports(lab).compare(lab.context(DEPLOYER), marks)
-            for _ in range(MAX_MISMATCHES + 1)
-        )
-    )
-    assert all(result.body["same"] == ["db"] for result in results)
-    assert len({result.body["revision"] for result in results}) == len(results)
+    results = await asyncio.gather(*(compare(lab, db=b"hunter2") for _ in range(MAX_MISSES + 1)))
+    assert all(result["same"] == ["db"] for result in results)
+    assert len({result["revision"] for result in results}) == len(results)
 
 
-async def test_import_of_the_current_value_adds_no_version_and_renews_the_mark(lab):
+async def test_same_wrong_value_counts_once(lab):
+    await create_secrets(lab, build_secret("db"))
+    for _ in range(3):
+        await miss(lab, MAX_MISSES - 1)
+    assert await is_same(lab, b"hunter2")
+
+
+async def test_last_miss_that_is_allowed_can_be_stored(lab):
+    await create_secrets(lab, build_secret("db"))
+    await miss(lab, MAX_MISSES - 1)
+    for _run in ("dry", "real"):
+        assert (await compare(lab, db=b"new"))["secrets"][0]["verdict"] == "changed"
+    assert (await rotate_secrets(lab, "db")).body["secrets"][0]["version"] == 2
+    assert await is_same(lab, b"new")
+
+
+@pytest.mark.threat("T-176")
+async def test_after_the_limit_neither_the_value_nor_an_earlier_miss_is_recognised(lab):
+    await create_secrets(lab, build_secret("db"))
+    await miss(lab, MAX_MISSES)
+    for value in (b"hunter2", b"guess 0", b"other"):
+        assert (await compare(lab, db=value))["secrets"] == [{"name": "db", "verdict": "exhausted"}]
+
+
+@pytest.mark.parametrize("way_on", ["rotate", "named import"])
+async def test_entering_the_current_value_lifts_the_limit_without_a_new_version(lab, way_on):
+    await create_secrets(lab, build_secret("db", b"new"))
+    await miss(lab, MAX_MISSES + 1)
+    with pytest.raises(Conflict, match="strongroom secret rotate db"):
+        await rotate_secrets(lab, "db")
+    value = SecretBytes(b"new")
+    if way_on == "rotate":
+        await lab.secrets.rotate(lab.context(DEPLOYER), "db", value)
+    else:
+        await build_imports(lab).rotate(lab.context(DEPLOYER), [Entry("db", value, is_named=True)])
+    assert await is_same(lab, b"new")
+    assert lab.view.secret_by_name("db").record.primary.number == 1
+
+
+@pytest.mark.threat("T-176")
+async def test_refused_rotations_count_as_guesses(lab):
+    """An entry that may be stale is refused unless it is the current value, which is an answer."""
+    await lab.secrets.create(lab.context(DEPLOYER), "db", RED, SecretBytes(b"first"))
+    await lab.secrets.rotate(lab.context(DEPLOYER), "db", SecretBytes(b"new"))
+    for number in range(MAX_MISSES):
+        guess = Entry("db", SecretBytes(b"guess %d" % number))
+        with pytest.raises(Conflict):
+            await build_imports(lab).rotate(lab.context(DEPLOYER), [guess])
+    with pytest.raises(Conflict):
+        await rotate_secrets(lab, "db")
+
+
+async def test_retry_of_a_rotation_gets_the_first_response(lab):
+    await create_secrets(lab, build_secret("db"))
+    context, entries = lab.context(DEPLOYER), [Entry("db", SecretBytes(b"new"))]
+    first, second = [await build_imports(lab).rotate(context, entries) for _ in range(2)]
+    assert first.body == second.body
+    assert len(await list_audit_entries(lab, "secret.compare")) == 1
+
+
+async def test_import_of_the_current_value_adds_no_version(lab):
     await lab.secrets.create(lab.context(DEPLOYER), "db", RED, SecretBytes(b"new"))
     (row,) = (await rotate_secrets(lab, "db")).body["secrets"]
     assert (row["version"], row["unchanged"]) == (1, True)
-    assert await is_same(lab, b"new")
-
-
-async def test_import_of_the_current_value_leaves_the_mark_of_another_operator(lab):
-    await create_secrets(lab, build_secret("db", b"new"))
-    version = NewVersion("db", SecretBytes(b"new"), checked_mark(bytes(32)))
-    await build_imports(lab).rotate(lab.context(ADMIN), [version])
-    assert await is_same(lab, b"new")
+    assert lab.secrets.inspect(ADMIN, "db")["versions"][0]["imported"]
 
 
 @pytest.mark.threat("T-176")
