@@ -5,7 +5,6 @@ exception, which may contain the secret.
 """
 
 import binascii
-import codecs
 from base64 import b64decode, b64encode
 from contextlib import suppress
 from typing import Final, assert_never
@@ -13,9 +12,11 @@ from typing import Final, assert_never
 import msgspec
 
 from strongroom.agent.mounts.escapes import Unwritable
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.postgresql_login import split_login
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.templates import Filter, FilterName
+from strongroom.cluster.protocol.text import decode_text
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 _FROM_URL_ALPHABET: Final = bytes.maketrans(b"-_", b"+/")
@@ -46,8 +47,8 @@ def _select_field(value: bytes, name: str) -> bytes:
     never rounded.
     """
     shown = f'`field "{quote_as_text(name)}"`'  # the agent's own commands print the error too
-    with suppress(*UNDECODABLE):
-        text = value.removeprefix(codecs.BOM_UTF8).decode()
+    with suppress(InvalidRequest, *UNDECODABLE):
+        text = decode_text(value, "the value")
         fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
         field = bytes(fields.get(name, b"null"))
         if field == b"null":

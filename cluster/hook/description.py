@@ -13,6 +13,7 @@ from typing import Final
 from strongroom.cluster.hook.program import check_owned
 from strongroom.cluster.pki.ca_files import CA_FILE_BYTES, read_authorities
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
+from strongroom.cluster.protocol.text import decode_text, refuse_nul_bytes
 
 _FILE_BYTES: Final = 64 * 1024
 _OTHERS: Final = stat.S_IRGRP | stat.S_IROTH | stat.S_IXGRP | stat.S_IXOTH
@@ -21,7 +22,7 @@ _OTHERS: Final = stat.S_IRGRP | stat.S_IROTH | stat.S_IXGRP | stat.S_IXOTH
 def read_fields(description: Path) -> dict[str, str]:
     """Parse a hook's TOML configuration file. Raises HookFailed if it is invalid or unsafe."""
     try:
-        content = tomllib.loads(read_file(description, description.name).decode("utf-8-sig"))
+        content = tomllib.loads(read_text(description, description.name))
     except (ValueError, RecursionError):  # tomllib raises more than its own error
         raise HookFailed(f"{description.name} is not TOML") from None
     if not all(isinstance(value, str) and value.isprintable() for value in content.values()):
@@ -65,6 +66,14 @@ def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FIL
         raise HookFailed(f"{what} cannot be read: {error.strerror}") from None
 
 
+def read_text(path: Path, what: str, *, private: bool = False) -> str:
+    """Return the text of a file that `read_file` accepts. Raises HookFailed."""
+    try:
+        return decode_text(read_file(path, what, private=private), path.name)
+    except InvalidRequest as error:
+        raise HookFailed(error.message) from None
+
+
 def read_ca_file(path: Path) -> str:
     """Return the certificates in a hook's ca_file as PEM. Raises HookFailed."""
     what = "the hook's ca_file"
@@ -74,9 +83,19 @@ def read_ca_file(path: Path) -> str:
         raise HookFailed(error.message) from None
 
 
+def read_pem(path: Path, what: str, *, private: bool = False) -> bytes:
+    """Return a PEM file that `read_file` accepts, as bytes for OpenSSL. Raises HookFailed."""
+    content = read_file(path, what, private=private)
+    try:
+        refuse_nul_bytes(content, path.name)
+    except InvalidRequest as error:
+        raise HookFailed(error.message) from None
+    return content
+
+
 def read_key(path: Path) -> bytes:
     """Return the content of a hook's key_file. Raises HookFailed."""
-    key = read_file(path, "the hook's key_file", private=True)
+    key = read_pem(path, "the hook's key_file", private=True)
     if b"ENCRYPTED" in key:
         # OpenSSL would prompt for the passphrase on the terminal, and block.
         raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")

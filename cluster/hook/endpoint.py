@@ -18,8 +18,8 @@ from strongroom.cluster.hook.description import (
     check_fields,
     read_ca_file,
     read_fields,
-    read_file,
     read_key,
+    read_pem,
 )
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.pki.tls import load_chain
@@ -97,7 +97,7 @@ def _build_tls_context(directory: Path, fields: dict[str, str]) -> ssl.SSLContex
     """
     context = tls_context(read_ca_file(directory / fields["ca_file"]))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    chain = read_file(directory / fields["certificate_file"], "the hook's certificate_file")
+    chain = read_pem(directory / fields["certificate_file"], "the hook's certificate_file")
     key = read_key(directory / fields["key_file"])
     try:
         load_chain(context, chain, key)

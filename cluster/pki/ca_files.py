@@ -5,7 +5,6 @@ CA file is trusted, even if it is not a root. Host names and validity dates are 
 private key in the file is discarded. Source: RFC 7468, RFC 2315.
 """
 
-import codecs
 import re
 import ssl
 import warnings
@@ -15,6 +14,7 @@ from typing import Final
 
 from strongroom.cluster.host.system_calls import memory_file_with
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import refuse_nul_bytes
 
 CA_FILE_BYTES: Final = 4 * 1024 * 1024
 _PLAIN: Final = "CERTIFICATE"
@@ -30,13 +30,14 @@ The PEM label cannot identify PKCS #7, because Windows labels such data as CERTI
 """
 _DER_STARTS: Final = (b"\x30\x80", b"\x30\x81", b"\x30\x82", b"\x30\x83")
 _BLOCK: Final = re.compile(
-    r"(?:^|(?<=[\r\n])|(?<=-----))[ \t\ufeff]*"
-    r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE|PKCS7|PKCS #7 SIGNED DATA|CMS)-----"
-    r"([^-]*)(-----END \1-----)?"
+    rb"(?:^|(?<=[\r\n])|(?<=-----))(?:[ \t]|\xef\xbb\xbf)*+"
+    rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE|PKCS7|PKCS #7 SIGNED DATA|CMS)-----"
+    rb"([^-]*)(-----END \1-----)?"
 )
 """Matches a PEM certificate block at the start of a line or directly after another block.
 
-A commented-out block does not match.
+A commented-out block does not match. The search works on bytes, because a bundle is often joined
+from several files, each with its own byte-order mark, or with comments in its own encoding.
 """
 _ADVICE: Final = "give the certificate of the server's CA as PEM, DER or PKCS #7"
 
@@ -50,8 +51,11 @@ def read_authorities(content: bytes, what: str) -> str:
         raise InvalidRequest(f"{what} is empty; {_ADVICE}")
     if len(content) > CA_FILE_BYTES:
         raise InvalidRequest(f"{what} is larger than {CA_FILE_BYTES // 1024**2} MiB; {_ADVICE}")
+    is_der = content.startswith(_DER_STARTS)
+    if not is_der:
+        refuse_nul_bytes(content, what)
     try:
-        authorities = _read_der(content) if content.startswith(_DER_STARTS) else _read_pem(content)
+        authorities = _read_der(content) if is_der else _read_pem(content)
         if authorities:
             tls_context(authorities)
     except (ValueError, InvalidRequest):
@@ -100,18 +104,15 @@ def mark_trust_anchors(authorities: str) -> bytes:
     without_root = {der for der, fields in described.items() if fields["issuer"] not in subjects}
     marked = (
         _encode(der + _TRUSTED_FOR_SERVERS, _TRUSTED)
-        for label, der in _find_blocks(authorities)
+        for label, der in _find_blocks(authorities.encode())
         if label == _PLAIN and der in without_root
     )
     return ("".join(marked) + authorities).encode()
 
 
 def _read_pem(content: bytes) -> str:
-    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    # Comments may be in any encoding.
-    text = content.decode("utf-16" if is_utf_16 else "utf-8", "replace")
     certificates = []
-    for label, der in _find_blocks(text):
+    for label, der in _find_blocks(content):
         if _SIGNED_DATA.match(der):
             certificates.append(_read_der(der))
         else:
@@ -120,15 +121,15 @@ def _read_pem(content: bytes) -> str:
     return "".join(certificates)
 
 
-def _find_blocks(text: str) -> Iterator[tuple[str, bytes]]:
-    """Yield the label and decoded bytes of each PEM certificate block in `text`.
+def _find_blocks(content: bytes) -> Iterator[tuple[str, bytes]]:
+    """Yield the label and decoded bytes of each PEM certificate block in `content`.
 
     Raises ValueError if a block is malformed.
     """
-    for label, body, end in _BLOCK.findall(text):
+    for label, body, end in _BLOCK.findall(content):
         if not end:
             raise ValueError("a block has no end")
-        yield label, b64decode("".join(body.split()), validate=True)
+        yield label.decode(), b64decode(b"".join(body.split()), validate=True)
 
 
 def _read_der(der: bytes) -> str:

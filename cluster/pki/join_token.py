@@ -20,6 +20,7 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import MalformedJoinToken
 from strongroom.cluster.protocol.ids import TokenId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.text import decode_text
 
 PREFIX = "SRTKN-1-"
 SECRET_SIZE = 32
@@ -63,7 +64,7 @@ class JoinToken:
     @classmethod
     def read(cls, text: SecretBytes) -> "JoinToken":
         """Parse a join token from bytes that were read from a file or standard input."""
-        return cls.parse(text.reveal().decode("utf-8", "replace"))
+        return cls.parse(decode_text(text.reveal(), "the token"))
 
     def format(self) -> str:
         """Return the join token as text. The text includes the secret part, so never log it."""

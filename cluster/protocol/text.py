@@ -19,7 +19,21 @@ def decode_text(content: bytes, source: object) -> str:
     except UnicodeDecodeError:
         # That exception holds the content. Raising here would chain it, even with `from None`.
         text = None
-    # UTF-16 without a byte-order mark is often valid UTF-8, with a NUL beside each letter.
-    if text is None or "\0" in text:
-        raise InvalidRequest(f"{source} is not UTF-8 text; save it as UTF-8")
+    if text is None:
+        raise _not_text(source)
+    refuse_nul_bytes(content, source)
     return text
+
+
+def refuse_nul_bytes(content: bytes, source: object) -> None:
+    """Raise the error of `decode_text` if `content` has a NUL byte.
+
+    UTF-16 puts a NUL beside each ASCII letter, and is often valid UTF-8. Nothing that looks for
+    ASCII finds it there: no setting, no template's placeholder and no PEM block.
+    """
+    if b"\0" in content:
+        raise _not_text(source)
+
+
+def _not_text(source: object) -> InvalidRequest:
+    return InvalidRequest(f"{source} is not UTF-8 text; save it as UTF-8")

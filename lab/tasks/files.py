@@ -1,4 +1,4 @@
-"""Locking and atomic writes for the small JSON files that the lab's processes share."""
+"""Reads learners' files, and locks and writes the small JSON files of the lab's processes."""
 
 import fcntl
 import json
@@ -6,6 +6,13 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from strongroom.cluster.protocol.text import decode_text
+
+
+def read_answer(file: Path) -> str:
+    """Return the text of a learner's file, or "" if there is none. Raises InvalidRequest."""
+    return decode_text(file.read_bytes(), file.name) if file.is_file() else ""
 
 
 @contextmanager

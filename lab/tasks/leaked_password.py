@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from strongroom.lab.runtime.stage import Lab
+from strongroom.lab.tasks import files
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _PLACES = ("a container's configuration", "a layer of the image", "the project's directory")
@@ -106,8 +107,7 @@ def _read_guesses(lab: Lab) -> set[str]:
 
     A `NAME=` prefix and quotes around a password are ignored.
     """
-    file = lab.layout.task / "found"
-    lines = file.read_text(errors="replace").split() if file.is_file() else []
+    lines = files.read_answer(lab.layout.task / "found").split()
     return {_digest(line.rpartition("=")[2].strip("\"'")) for line in lines}
 
 

@@ -7,6 +7,7 @@ reported to the class's scoreboard. This module prints nothing.
 from collections.abc import Iterator
 from pathlib import Path
 
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.lab.conductor import CONTEXT
 from strongroom.lab.machine.capabilities import probe
 from strongroom.lab.machine.layout import Layout
@@ -74,6 +75,8 @@ def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
     with lab.narrator.briefly():
         try:
             return list(step.missing(lab, facts)), True
+        except InvalidRequest as error:
+            reason = error.message
         except LabError as error:
             reason = f"the cluster does not respond: {error}"
         except OSError as error:

@@ -27,6 +27,8 @@ from pathlib import Path
 
 import msgspec
 
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import decode_text
 from strongroom.lab.tasks import files
 from strongroom.lab.tasks.progress import Heard, Joining, Report, Standing, judge_standing
 from strongroom.lab.tasks.registry import TASKS
@@ -53,7 +55,10 @@ class Student:
     @classmethod
     def load(cls, file: Path) -> "Student":
         """Read a student's key file; raise LabError if it is malformed."""
-        key, _, name = file.read_text(errors="replace").strip().partition(" ")
+        try:
+            key, _, name = decode_text(file.read_bytes(), file).strip().partition(" ")
+        except InvalidRequest as error:
+            raise LabError(error.message) from None
         if not is_key(key) or not is_name(name):
             raise LabError(f"{file} does not contain a student's line, as printed by `class add`")
         return cls(name, key)

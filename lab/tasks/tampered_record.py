@@ -11,6 +11,7 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
 from strongroom.lab.runtime.stage import Idea, Lab
 from strongroom.lab.steps.unlocking import unlock_words
+from strongroom.lab.tasks import files
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _SIZE = 60_000
@@ -102,8 +103,7 @@ def _damage_largest_row(lab: Lab) -> None:
 
 
 def _find_faults(lab: Lab, facts: Facts) -> Iterator[str]:
-    file = lab.layout.task / "found"
-    found = file.read_text(errors="replace").split() if file.is_file() else []
+    found = files.read_answer(lab.layout.task / "found").split()
     if set(found) != {facts["kind"]}:
         yield "`found` does not name the kind of record that was changed"
 

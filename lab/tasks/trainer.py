@@ -10,7 +10,9 @@ import sys
 from pathlib import Path
 
 from strongroom.cluster.host import durable
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.text import decode_text
 from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.terminal.shell import LabError
@@ -58,7 +60,13 @@ def _add(file: Path, names: list[str]) -> int:
 def _show(file: Path, results: list[str]) -> int:
     refused = 0
     for name in results:
-        text = sys.stdin.read() if name == "-" else Path(name).read_text(errors="replace")
+        content = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+        try:
+            text = decode_text(content, "standard input" if name == "-" else name)
+        except InvalidRequest as error:  # the other students' files still count
+            refused = 1
+            sys.stderr.write(f"lab: not recorded: {printable(error.message)}\n")
+            continue
         with Class.changing(file) as group:
             for line in filter(str.strip, text.splitlines()):
                 try:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from strongroom.lab.runtime.stage import Idea, Lab
 from strongroom.lab.steps.placing import make_value
+from strongroom.lab.tasks import files
 from strongroom.lab.tasks.task import Difficulty, Facts, Step, Task
 
 _NODE = "node2"
@@ -29,8 +30,7 @@ def _set_up(lab: Lab) -> Facts:
 
 def _find_faults(lab: Lab, facts: Facts) -> Iterator[str]:
     had = set(facts["had"])
-    file = lab.layout.task / "found"
-    found = set(file.read_text(errors="replace").split()) if file.is_file() else set()
+    found = set(files.read_answer(lab.layout.task / "found").split())
     if had - found:
         yield f"secrets that {_NODE} had but that are missing from `found`: {len(had - found)}"
     if found - had:

@@ -1,6 +1,5 @@
 """`strongroom config`: manages configs, the non-secret files that services receive."""
 
-import re
 import sys
 from argparse import Namespace
 from base64 import b64decode
@@ -11,10 +10,11 @@ from strongroom.cluster.cli.shared import arguments, bulk, inspecting
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.credentials import read_value
 from strongroom.cluster.client.layouts import Columns, print_object, print_rows
-from strongroom.cluster.client.output import print_result, say, warn
+from strongroom.cluster.client.output import print_result, say
 from strongroom.cluster.protocol.api import configs as api
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.text import refuse_nul_bytes
 
 _COLUMNS: Columns[api.Config] = (
     ("NAME", lambda config: config.get("name")),
@@ -29,8 +29,6 @@ _DRIVER = "golang"
 
 Docker Swarm's name for its template language, of which Strongroom supports a subset.
 """
-_UTF_16 = re.compile(rb"\A(?:\xff\xfe|\xfe\xff)|\{\0\{\0")
-"""Matches a byte-order mark of UTF-16, or the start of a placeholder in that encoding."""
 
 
 def add_commands(parser: arguments.Parser) -> None:
@@ -96,11 +94,9 @@ def _create(args: Namespace) -> None:
     if args.file in {None, "-"} and sys.stdin.isatty():
         raise InvalidRequest("name a file with the content, or pipe it in")
     content = read_value(args.file)
-    if args.template_driver and _UTF_16.search(content.reveal()):
-        warn(
-            "the template is in UTF-16, so its placeholders will not be filled; save the file as "
-            "UTF-8, and create a new config from it"
-        )
+    if args.template_driver:  # the managers check that too, but cannot name the file
+        source = "standard input" if args.file in {None, "-"} else args.file
+        refuse_nul_bytes(content.reveal(), source)
     labels = [f"{key}={item}" for key, item in args.label]
     request = api.create_config(
         body=content, name=args.name, label=labels, template_driver=args.template_driver

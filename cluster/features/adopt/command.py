@@ -56,6 +56,7 @@ from strongroom.cluster.features.adopt.planning import Left, Plan, check_result,
 from strongroom.cluster.features.adopt.project import (
     Project,
     find_project,
+    read_text,
     services_of,
 )
 from strongroom.cluster.features.adopt.readers import find_readers, list_reader_lines
@@ -128,7 +129,7 @@ class _Run:
         self._args, self._project, self._resolved = args, project, resolved
         self._name = str(resolved.configuration.get("name"))
         exists = project.override.exists()
-        self._override = project.override.read_text("utf-8-sig", "replace") if exists else ""
+        self._override = read_text(project.override).replace("\r\n", "\n") if exists else ""
         self._connection = self._connect()
         self._before = self._read_adoption() if exists else self._begin_adoption()
         """What earlier runs of `compose adopt` have moved."""

@@ -35,9 +35,11 @@ from strongroom.cluster.features.adopt.moves import WORD_FIELDS, Corrections, In
 from strongroom.cluster.features.adopt.project import (
     Project,
     Tree,
+    env_files_of,
     environment_of,
     find_guarded,
     mapping,
+    read_text,
     referenced_names,
     sequence,
     services_of,
@@ -152,10 +154,19 @@ class Resolved:
 
 
 def resolve_project(project: Project) -> Resolved:
-    """Run docker compose to get a project's configuration and the values of its variables."""
+    """Run docker compose to get a project's configuration and the values of its variables.
+
+    Raises InvalidRequest if an env file is not UTF-8. Compose would replace the bytes that do not
+    fit, and so report a wrong password.
+    """
+    for env_file in project.env_files:
+        read_text(env_file)
     whole = project.resolve(ignore_guards=True)
     configuration = without_guards(whole)
     written = project.resolve(interpolate=False, ignore_guards=True)
+    for service in services_of(written).values():
+        for env_file in env_files_of(service, project.directory):
+            read_text(env_file)
     services = services_of(configuration)
     wanted = referenced_names(written)
     wanted += [text for path, text in walk_texts(written.get("secrets")) if "environment" in path]

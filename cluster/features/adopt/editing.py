@@ -20,7 +20,6 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER, Needles, i
 
 Keys = tuple[str, ...]
 
-_BOM: Final = "\ufeff"
 _PROPERTIES: Final = re.compile(r"(?:[&!]\S*\s+)*")
 """Matches the anchor (`&name`) and tag (`!tag`) that may precede a YAML scalar."""
 _NODES_LIMIT: Final = 200_000
@@ -55,10 +54,9 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) ->
     Services can share a value, for example through a YAML alias. A shared value is removed only if
     it has been moved for all of these services. Raises InvalidRequest for invalid YAML.
     """
-    body = text.removeprefix(_BOM)
     uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
     with refusing_bad_yaml():
-        for document in yaml.compose_all(body, yaml.SafeLoader):
+        for document in yaml.compose_all(text, yaml.SafeLoader):
             for count, (keys, before, node) in enumerate(_walk_scalars(document, (), "")):
                 if count > _NODES_LIMIT:
                     raise RecursionError
@@ -81,8 +79,8 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) ->
         users = [*(keys for keys, _ in places), *inherited]
         is_replaced = all(is_moved(moves, keys) for keys in users)
         if is_replaced and any(_has_original(moves, keys) for keys in users):
-            edits += _edit_scalar(body, node, *places[0], needles)
-    return text[: len(text) - len(body)] + apply_edits(body, edits)
+            edits += _edit_scalar(text, node, *places[0], needles)
+    return apply_edits(text, edits)
 
 
 def _walk_scalars(
@@ -148,9 +146,8 @@ def edit_variables_file(
     - `required` lists variables that must not become empty, and so get `PLACEHOLDER`. An empty
       value would make `${NAME:?}` fail, or activate the default in `${NAME:-default}`.
     """
-    body = text.removeprefix(_BOM)
     edits: list[Edit] = []
-    for assignment in read_assignments(body):
+    for assignment in read_assignments(text):
         if not is_editable(assignment.name):
             continue
         value = assignment.value if assignment.is_literal else assignment.value.replace("$$", "$")
@@ -165,12 +162,12 @@ def edit_variables_file(
                 )
             )
         else:
-            found = _find_edits(body[assignment.start : assignment.end], "", needles)
+            found = _find_edits(text[assignment.start : assignment.end], "", needles)
             edits += [
                 (assignment.start + first, assignment.start + last, new)
                 for first, last, new in found
             ]
-    return text[: len(text) - len(body)] + apply_edits(body, edits)
+    return apply_edits(text, edits)
 
 
 def _find_edits(text: str, before: str, needles: Needles) -> list[Edit]:

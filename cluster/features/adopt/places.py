@@ -150,14 +150,28 @@ def _walk(first: Collection[Path], project: Project) -> Iterator[Path]:
 
 
 def _search_text(text: str, needles: Needles) -> tuple[tuple[str, ...], tuple[int, ...]]:
-    secrets, starts = set(), set()
-    for secret, needle in needles:
-        found = [0] if text.strip() == needle.value else [start for start, _ in needle.find(text)]
+    """Return the secrets whose values are in `text`, and the numbers of their lines."""
+    searches = [(secret, needle, text) for secret, needle in needles]
+    if "\0" in text:
+        # The file may be in UTF-16. Without its NUL bytes, ASCII reads the same as in UTF-8.
+        narrow = text.replace("\0", "")
+        searches += [
+            (secret, form, narrow) for secret, needle in needles for form in _narrow_forms(needle)
+        ]
+    secrets, lines = set(), set()
+    for secret, needle, body in searches:
+        found = [0] if body.strip() == needle.value else [start for start, _ in needle.find(body)]
         if found:
             secrets.add(secret)
-            starts.update(found[:_LINES_SHOWN])
-    lines = {text.count("\n", 0, start) + 1 for start in starts}
+            lines.update(body.count("\n", 0, start) + 1 for start in found[:_LINES_SHOWN])
     return tuple(sorted(secrets)), tuple(sorted(lines))
+
+
+def _narrow_forms(needle: Needle) -> list[Needle]:
+    """Return needles for a value in UTF-16 of either byte order, without the NUL bytes."""
+    wide = (needle.value.encode(order, "surrogatepass") for order in ("utf-16-le", "utf-16-be"))
+    values = {content.decode(errors="surrogateescape").replace("\0", "") for content in wide}
+    return [Needle(value, needle.is_word) for value in values if value]
 
 
 def _search_engine(resolved: Resolved, needles: Needles) -> Iterator[Place]:

@@ -14,6 +14,7 @@ from strongroom.cluster.features.adopt.guard import GUARD_VOLUME
 from strongroom.cluster.features.adopt.override import HEADER
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
+from strongroom.cluster.protocol.text import decode_text
 
 Tree = Mapping[str, object]
 """A mapping in compose's configuration."""
@@ -140,8 +141,13 @@ def find_project(
     )
 
 
+def read_text(path: Path) -> str:
+    """Return the text of a compose file or env file. Raises InvalidRequest unless it is UTF-8."""
+    return decode_text(path.read_bytes(), path)
+
+
 def _is_override(path: Path) -> bool:
-    return path.is_file() and HEADER.encode() in path.read_bytes()
+    return path.is_file() and HEADER in read_text(path)
 
 
 def _default_files(directory: Path) -> list[Path]:
@@ -156,7 +162,7 @@ def _listed_files(env_files: Sequence[Path]) -> list[str]:
     """Return the paths in the COMPOSE_FILE variable, from the environment or `env_files`."""
     settings = {}
     for path in filter(Path.is_file, env_files):
-        text = path.read_text("utf-8-sig", errors="replace")
+        text = read_text(path)
         if "COMPOSE_FILE" in text:
             for entry in read_dotenv(text, ("COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR")):
                 settings[entry.key] = entry.value.reveal().decode()

@@ -23,6 +23,7 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.features.adopt.removal import plan_removal
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import PLACEHOLDER, is_credential_name
+from strongroom.cluster.protocol.text import decode_text
 from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 _NO_SCRIPT: Final = re.compile(
@@ -113,7 +114,7 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
         before, after = (
             {
                 assignment.name: assignment.value
-                for assignment in read_assignments(content.decode("utf-8-sig", "replace"))
+                for assignment in read_assignments(decode_text(content, path))
             }
             for content in (path.read_bytes(), edited.get(path) or path.read_bytes())
         )

@@ -3,6 +3,7 @@
 A password stays if a service that was not adopted still uses it.
 """
 
+import codecs
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,6 +25,7 @@ from strongroom.cluster.features.adopt.project import (
     environment_of,
     find_guarded,
     mapping,
+    read_text,
     referenced_names,
     sequence,
     services_of,
@@ -33,6 +35,7 @@ from strongroom.cluster.features.adopt.project import (
 from strongroom.cluster.features.imports.dotenv import read_assignments
 from strongroom.cluster.features.imports.patterns import Needles
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import decode_text
 
 
 class Removal(NamedTuple):
@@ -56,7 +59,7 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     moves = {move.service: move for move in moved}
     values = {original.value for move in moved for original in find_originals(resolved, move)}
     needles = Needles(map(resolved.needle, sorted(values)))
-    variables = {path: _read_text(path) for path in variable_files(project, resolved)}
+    variables = {path: read_text(path) for path in variable_files(project, resolved)}
     users = _Users(project, resolved, moves, variables)
     sources = {
         name for move in moved for variable in move.variables for name in (variable.source,) if name
@@ -65,16 +68,16 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     written = [text for _, text in walk_texts(resolved.written)] + [*variables.values()]
     required = set(re.findall(r"\$\{(\w+):[-?+]", "\n".join(written)))
     texts = {
-        path: editing.edit_compose_file(_read_text(path), moves, needles) for path in project.files
+        path: editing.edit_compose_file(read_text(path), moves, needles) for path in project.files
     }
     for path, text in variables.items():
         texts[path] = editing.edit_variables_file(
             text, needles, users.editable_in(path), sources, required
         )
     edited = {
-        path: text.encode(errors="surrogateescape")
+        path: _encode_like(path, text)
         for path, text in texts.items()
-        if text != _read_text(path) and _is_inside(path, project)
+        if text != read_text(path) and _is_inside(path, project)
     }
     deleted = [path for path in users.unused_secret_files() if _is_inside(path, project)]
     return Removal(edited, deleted)
@@ -136,8 +139,8 @@ def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> d
     edited = {}
     for path in project.files:
         before = path.read_bytes()
-        text = removal.edited.get(path, before).decode(errors="surrogateescape")
-        content = add_guards(text, moves).encode(errors="surrogateescape")
+        text = decode_text(removal.edited.get(path, before), path)
+        content = _encode_like(path, add_guards(text, moves))
         if content != before and _is_inside(path, project):
             edited[path] = content
     return edited | {path: new for path, new in removal.edited.items() if path not in edited}
@@ -196,8 +199,10 @@ def _overwrite(file: BinaryIO, content: bytes) -> None:
     os.fsync(file.fileno())
 
 
-def _read_text(path: Path) -> str:
-    return path.read_bytes().decode(errors="surrogateescape")
+def _encode_like(path: Path, text: str) -> bytes:
+    """Return `text` as the new content of `path`, which keeps its byte-order mark if it has one."""
+    has_mark = path.read_bytes().startswith(codecs.BOM_UTF8)
+    return (codecs.BOM_UTF8 if has_mark else b"") + text.encode()
 
 
 def _is_inside(path: Path, project: Project) -> bool:

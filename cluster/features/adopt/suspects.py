@@ -12,6 +12,7 @@ from strongroom.cluster.features.adopt.project import (
     Tree,
     environment_of,
     mapping,
+    read_text,
     services_of,
     walk_texts,
     words_of,
@@ -52,7 +53,7 @@ def find_suspects(project: Project, resolved: Resolved, plan: Plan) -> Iterator[
 
 def _find_unused(project: Project, resolved: Resolved, used: set[str]) -> Iterator[Left]:
     for path in variable_files(project, resolved):
-        for line in read_assignments(path.read_text("utf-8-sig", "replace")):
+        for line in read_assignments(read_text(path)):
             # A line of a key that lacks its quotes is read as a name, and must not be printed.
             is_unused = line.name not in used and line.name.isupper() and line.value.strip("=")
             if is_unused and looks_secret(line.name, line.value):

@@ -39,12 +39,12 @@ from strongroom.cluster.client.output import (
     warn,
 )
 from strongroom.cluster.client.summaries import with_delivery_names
-from strongroom.cluster.host.written_files import decoded
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.credential_texts import to_search_term
 from strongroom.cluster.protocol.parsing import duration_s, looks_like_date, moment
 from strongroom.cluster.protocol.plurals import counted
+from strongroom.cluster.protocol.text import decode_text
 
 if TYPE_CHECKING:
     from strongroom.cluster.pki.audit_statement import AuditStatement
@@ -172,6 +172,7 @@ def _add_filters(verb: arguments.Parser) -> None:
         verb.add_argument(flag, type=_parse_time, metavar="TIME", help=help_text)
     verb.add_argument(
         "--caller",
+        type=arguments.not_empty,
         metavar="WHO",
         help="only requests by this identity, given in full or by its last parts, such as "
         "operator/alice, or from this IP address; node/NAME also matches deliveries to that "
@@ -179,17 +180,21 @@ def _add_filters(verb: arguments.Parser) -> None:
     )
     verb.add_argument(
         "--action",
+        type=arguments.not_empty,
         metavar="ACTION",
         help="only this action, such as secret.rotate, or those that begin with a word such as "
         "`secret`; with --resource secret/NAME, `secret` also matches its hooks and rotations",
     )
     verb.add_argument(
         "--resource",
+        type=arguments.not_empty,
         metavar="WHAT",
         help="only the history of this object, such as secret/db, node/n1 or join-token/ID; "
         "`secret` matches all secrets; a whole token is replaced by its id",
     )
-    verb.add_argument("--request-id", metavar="ID", help="only the request with this id")
+    verb.add_argument(
+        "--request-id", type=arguments.not_empty, metavar="ID", help="only the request with this id"
+    )
     verb.add_switch("--refused", help="only refused requests")
 
 
@@ -614,7 +619,7 @@ def _load(name: str) -> bytes:
     try:
         with Path(name).open("rb") as file:
             # An editor may have added a byte-order mark.
-            return decoded(file.read(_MOST_BYTES + 1)).encode()
+            return decode_text(file.read(_MOST_BYTES + 1), name).encode()
     except FileNotFoundError:
         raise errors.NotFound(f"there is no file {name}") from None
 

@@ -8,7 +8,6 @@ hash, so the password cannot appear in the server's logs.
 Reference: docs/how-to/hooks.md#rotate-a-database-password.
 """
 
-import codecs
 import ipaddress
 import re
 import ssl
@@ -19,8 +18,13 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook.contract import Credential, HookCall
-from strongroom.cluster.hook.description import check_fields, read_ca_file, read_file, read_key
-from strongroom.cluster.hook.program import check_owned
+from strongroom.cluster.hook.description import (
+    check_fields,
+    read_ca_file,
+    read_key,
+    read_pem,
+    read_text,
+)
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -211,11 +215,11 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
     if "password_file" not in fields:
         return None
     what = "the hook's password_file"
-    content = read_file(directory / fields["password_file"], what, private=True)
-    line = content.removeprefix(codecs.BOM_UTF8).removesuffix(b"\n").removesuffix(b"\r")
-    if not line or b"\n" in line:
+    text = read_text(directory / fields["password_file"], what, private=True)
+    line = text.removesuffix("\n").removesuffix("\r")
+    if not line or "\n" in line:
         raise HookFailed(f"{what} holds the password alone, on one line")
-    return SecretBytes(line)
+    return SecretBytes(line.encode())
 
 
 def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
@@ -244,7 +248,7 @@ def _read_client_certificate(description: Path, fields: dict[str, str]) -> tuple
             "ca_file"
         )
     chain, key = (description.parent / fields[name] for name in ("certificate_file", "key_file"))
-    check_owned(chain, "the hook's certificate_file")
+    read_pem(chain, "the hook's certificate_file")
     read_key(key)
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, key)

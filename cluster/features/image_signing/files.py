@@ -6,16 +6,16 @@ A private key given by mistake is refused locally, and never sent.
 import sys
 from pathlib import Path
 
-from strongroom.cluster.host.written_files import decoded
 from strongroom.cluster.pki.image_signatures import MAX_SIGNATURE_BYTES, check_document
 from strongroom.cluster.pki.signing_keys import SigningKey, parse_signing_key
 from strongroom.cluster.pki.ssh_signature import BEGIN
-from strongroom.cluster.protocol.errors import InvalidRequest, MalformedSignature
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import decode_text
 
 
 def read_public_key(file: str) -> SigningKey:
     """Return the public key in a file; `-` is standard input."""
-    return parse_signing_key(decoded(_read_file(file, "public key")))
+    return parse_signing_key(_decode(_read_file(file, "public key"), file))
 
 
 def read_signature(file: str) -> str:
@@ -30,13 +30,14 @@ def read_signature(file: str) -> str:
     signed = file.removesuffix(".sig")
     if content.startswith(BEGIN) and signed != file and Path(signed).is_file():
         content = _read_file(signed, "digests") + content
+        file = signed
     check_document(content)
-    try:
-        return content.decode()
-    except UnicodeDecodeError:
-        raise MalformedSignature(
-            "the file is not UTF-8 text; give it as cosign or ssh-keygen wrote it"
-        ) from None
+    _decode(content, file)
+    return content.decode()  # with its byte-order mark, which may be among the signed bytes
+
+
+def _decode(content: bytes, file: str) -> str:
+    return decode_text(content, "standard input" if file == "-" else file)
 
 
 def _read_file(file: str, what: str) -> bytes:

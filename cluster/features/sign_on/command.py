@@ -8,7 +8,7 @@ from typing import Final
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, duration, set_api_handler
 from strongroom.cluster.cli.shared.closed_ports import warn_if_closed
 from strongroom.cluster.client.connection import connect
-from strongroom.cluster.client.credentials import credential_text, read_value
+from strongroom.cluster.client.credentials import read_password
 from strongroom.cluster.client.layouts import print_object
 from strongroom.cluster.client.output import print_result, say, warn
 from strongroom.cluster.client.this_release import require_upgraded_managers
@@ -19,6 +19,7 @@ from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.parsing import path_flag
 
+_CLIENT_SECRET_BYTES: Final = 4096
 _SHOWN_OTHERWISE: Final = {"authorities", "login", "directory", "port", "revision", "ttl_s"}
 _SHOWN_FOR_DIRECTORY: Final = ("admin_group", "required_groups")
 _PROVIDER_FLAGS: Final = (
@@ -233,7 +234,7 @@ def _command(response: api.SignOnSettings) -> str:
 def _read_client_secret(source: str | None) -> str:
     if source is None:
         return ""
-    text = credential_text(read_value(source), "client secret").strip()
+    text = read_password(source, "client secret", _CLIENT_SECRET_BYTES).strip()
     if not text:
         raise InvalidRequest("the input contains no client secret; check the file or the pipe")
     return text

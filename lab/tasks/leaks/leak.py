@@ -30,6 +30,7 @@ from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.steps.placing import start_third_party
 from strongroom.lab.tasks import files, provider
 from strongroom.lab.tasks.decoding import find_keys, shows_part
+from strongroom.lab.tasks.files import read_answer
 from strongroom.lab.tasks.leaks.deployment import Deployment, stored_key
 from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Facts, Step
@@ -133,7 +134,7 @@ class Leak:
 
     def _judge_found(self, lab: Lab, facts: Facts) -> Iterator[str]:
         restore(lab.layout, facts, "leaked/")
-        found = _read(lab.layout.task / "found")
+        found = read_answer(lab.layout.task / "found")
         unused = _list_unused(lab, facts)
         if unknown := [key for key in unused if key not in found.split()]:
             yield self._describe_unknown(unknown, found)
@@ -252,11 +253,7 @@ REVOKE_STEP = Step(
 
 
 def _read_accounting_key(lab: Lab) -> str:
-    return _read(lab.layout.task / "accounting" / "api.key").strip()
-
-
-def _read(file: Path) -> str:
-    return file.read_text(errors="replace") if file.is_file() else ""
+    return read_answer(lab.layout.task / "accounting" / "api.key").strip()
 
 
 def restore(layout: Layout, facts: Facts, directory: str) -> None:

@@ -10,6 +10,8 @@ from http.client import HTTPConnection
 from importlib import import_module
 from pathlib import Path
 
+from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.text import decode_text
 from strongroom.lab.machine.layout import HOST, Layout
 from strongroom.lab.runtime.stage import Lab
 from strongroom.lab.tasks import files, learner, provider
@@ -25,7 +27,7 @@ _ARGUMENTS = {"refund": " FILE", "set-key": " FILE", "decoy": " new LABEL | aler
 def _read_keys(file: str) -> list[str]:
     if not Path(file).exists():
         raise LabError("there is no such file; write the key to a file, and pass that file's name")
-    keys = Path(file).read_text(errors="replace").split()
+    keys = decode_text(Path(file).read_bytes(), file).split()
     if not keys or not all(provider.KEY.fullmatch(key) for key in keys):
         raise LabError(
             f"{file} must contain only keys, one on each line: 40 letters, digits, `-` or `_`"
@@ -91,5 +93,5 @@ if __name__ == "__main__":
     state, runtime, port, *typed = sys.argv[1:]
     try:
         main(Layout(None, Path(state), Path(runtime), int(port)), typed)
-    except (LabError, OSError) as error:
+    except (LabError, InvalidRequest, OSError) as error:
         sys.exit(f"{typed[0]}: {error}")

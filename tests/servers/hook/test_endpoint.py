@@ -212,7 +212,7 @@ async def test_client_key_file_readable_by_other_users_is_refused(server: HookSe
 
 async def test_hook_file_with_invalid_toml_is_refused(server: HookServer) -> None:
     hooks = server.write_hook()
-    (server.directory / "party.toml").write_bytes(b"\xff=")
+    (server.directory / "party.toml").write_bytes(b"=")
     with pytest.raises(HookFailed, match="not TOML"):
         hooks.check("party")
 
@@ -222,6 +222,15 @@ async def test_ca_file_without_certificate_is_refused(server: HookServer, conten
     hooks = server.write_hook()
     (server.directory / "ca.crt").write_bytes(content)
     with pytest.raises(HookFailed, match=r"ca_file is (empty|damaged)"):
+        hooks.check("party")
+
+
+@pytest.mark.parametrize("name", ["party.toml", "manager.key", "manager.crt"])
+async def test_hook_file_in_utf_16_is_refused_by_its_name(server: HookServer, name: str) -> None:
+    hooks = server.write_hook()
+    file = server.directory / name
+    file.write_bytes(file.read_text().encode("utf-16"))
+    with pytest.raises(HookFailed, match=f"{name} is not UTF-8"):
         hooks.check("party")
 
 

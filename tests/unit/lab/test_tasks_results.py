@@ -72,6 +72,17 @@ def test_malformed_student_key_file_is_refused(line: str, tmp_path: Path) -> Non
         Student.load(file)
 
 
+def test_student_key_file_is_read_with_a_byte_order_mark_but_not_in_utf_16(
+    group: Class, tmp_path: Path
+) -> None:
+    file, alice = tmp_path / "student.key", group.student("alice")
+    file.write_bytes(f"{alice}\r\n".encode("utf-8-sig"))
+    assert Student.load(file) == alice
+    file.write_bytes(f"{alice}\r\n".encode("utf-16"))
+    with pytest.raises(LabError, match=r"student\.key is not UTF-8"):
+        Student.load(file)
+
+
 def test_class_file_round_trips_and_has_mode_0600(group: Class, tmp_path: Path) -> None:
     file = tmp_path / "class.key"
     with pytest.raises(LabError, match="there is no class yet"):

@@ -75,7 +75,6 @@ RIGHT = {
     "Latin-1 comment": r"printf '# Universit\344t\n'; cat root.pem",
     "description": "openssl x509 -text -in root.pem",
     "CRLF and indented": r"sed 's/.*/  &\r/' root.pem",
-    "UTF-16": "iconv -t UTF-16 root.pem",
     "joined without a line end": "head -c -1 sibling.pem; cat root.pem",
     "system bundle": "cat system.pem root.pem",
     "with a key": "cat root.key root.pem server.key",
@@ -121,6 +120,8 @@ def test_system_trust_store_is_used_only_without_ca_file(certificates, monkeypat
     [
         ("true", "is empty"),
         ("echo", "is empty"),
+        ("iconv -t UTF-16 root.pem", "is not UTF-8"),
+        ("cat sibling.pem; iconv -t UTF-16LE root.pem", "is not UTF-8"),
         ("cat bom", "holds no certificate"),
         ("cat root.key", "holds no certificate"),
         ("cat sibling.pem; head -n 3 root.pem", "is damaged"),

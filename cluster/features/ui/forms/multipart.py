@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.client.credentials import VALUE_LIMIT
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.text import decode_text
 
 BODY_LIMIT: Final = 3 * VALUE_LIMIT + 65_536
 """The maximum size of a submitted form, in bytes.
@@ -74,7 +75,7 @@ def parse_parts(content_type: str, body: bytes | bytearray) -> Parts:
         name = named[1].decode().lower()
         if name in VALUE_FIELDS:
             values[name] = SecretBytes(content)
-        else:
-            text = content.decode(errors="replace")
+        elif not (is_cut and part is parts[-1]):  # the cut may have split a character
+            text = decode_text(content, f"the field {name}")
             texts[name] = f"{texts[name]}\n{text}" if name in texts else text
     return Parts(texts, values, name if is_cut else "")

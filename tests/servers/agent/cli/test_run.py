@@ -103,12 +103,12 @@ async def test_join_refuses_malformed_token_without_printing_it(
     assert token[-20:-1] not in done.stderr
 
 
-async def test_join_accepts_token_in_utf16_or_with_line_breaks(
+async def test_join_accepts_token_with_a_byte_order_mark_or_line_breaks(
     manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     file = tmp_path / "token"
     for number, content in enumerate(
-        (token.encode("utf-16"), f"\n{token[:40]}\n{token[40:]}".encode())
+        (token.encode("utf-8-sig"), f"\n{token[:40]}\n{token[40:]}".encode())
     ):
         file.write_bytes(content)
         flags = ["--manager", manager.join_address, "--name", f"n{number}"]

@@ -17,6 +17,7 @@ from strongroom.cluster.features.adopt.places import find_places
 from strongroom.cluster.features.adopt.planning import make_plan
 from strongroom.cluster.features.adopt.project import (
     environment_of,
+    find_project,
     services_of,
     words_of,
 )
@@ -802,3 +803,34 @@ def test_removal_keeps_the_order_of_mounts_or_says_that_up_recreates_the_contain
     assert ["the mounts of web have a new order" in step for step in steps] == (
         [True] if has_second_file else []
     )
+
+
+WITH_ENV_FILES = {
+    "compose.yaml": "services: {web: {image: app, env_file: web.env}}  # caf\u00e9\n",
+    ".env": "TOWN=K\u00f6ln\n",
+    "web.env": "API_TOKEN=gr\u00fc\u00dfe-q7Vd8\n",
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding"),
+    [("compose.yaml", "utf-16"), (".env", "utf-16"), (".env", "cp1252"), ("web.env", "cp1252")],
+)
+def test_project_with_a_file_that_is_not_utf_8_is_refused_before_any_plan(tmp_path, name, encoding):
+    for file, text in WITH_ENV_FILES.items():
+        (tmp_path / file).write_bytes(text.encode(encoding if file == name else "utf-8"))
+    with pytest.raises(InvalidRequest, match=f"/{name} is not UTF-8"):
+        resolve_project(find_project(tmp_path, ["compose.yaml"], [], ""))
+
+
+@pytest.mark.parametrize("value", ["plain-q7Vd8", "gr\u00fc\u00dfe-q7Vd8", "q7Vd8-\u20ac-x"])
+def test_copy_of_a_password_is_found_in_utf_16_of_either_byte_order(tmp_path, value):
+    shop = AdoptedProject(tmp_path, WITH_ENV_FILES | {"web.env": f"API_TOKEN={value}\n"})
+    encodings = ["utf-16", "utf-16-be", "utf-16-le"]
+    for encoding in encodings:
+        (shop.directory / encoding).write_bytes(f"notes\r\nlogin: {value}\r\n".encode(encoding))
+
+    places = find_places(shop.project, shop.resolved, {"web": [originals.Original("key", value)]})
+
+    found = {place.where: place.lines for place in places if place.kind == "other file"}
+    assert found == dict.fromkeys(encodings, (2,))

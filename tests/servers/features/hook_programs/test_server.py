@@ -88,6 +88,14 @@ def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: by
         hooks.check("db")
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_password_file_in_utf_16_is_refused(tmp_path: Path, encoding: str) -> None:
+    hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
+    (tmp_path / "hooks" / "db.password").write_bytes("hunter2".encode(encoding))
+    with pytest.raises(HookFailed, match=r"db\.password is not UTF-8"):
+        hooks.check("db")
+
+
 def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
     """A password file listed as a rotation hook would come with the advice to run `chmod 0755`,
     which would let everyone read the password.

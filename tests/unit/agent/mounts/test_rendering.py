@@ -260,3 +260,10 @@ def test_rotated_json_secret_is_delivered_only_if_it_has_the_field_that_a_templa
     node.restart()
     assert rotate(5, b'{"a": "/w=="}') == ""
     assert node.read() == b"\xff"
+
+
+def test_template_with_nul_bytes_that_an_earlier_release_stored_is_still_rendered(node: Node):
+    secret = build_db_file(1)
+    service = build_red_service(secret, build_template(secret, secret_id="c3"))
+    assert node.apply(service, c31=b'\0{{ secret "db" }}\0') == ""
+    assert node.read() == b'\0o"ne\0'

@@ -195,3 +195,14 @@ def test_context_use_can_point_the_client_at_a_new_manager_address(
     assert run("context", "use", "lab", "--manager", manager.endpoint).code == 0
     assert f"endpoints: {manager.endpoint}" in run("context", "show").out
     assert run("secret", "ls").code == 0
+
+
+def test_context_file_is_read_with_a_byte_order_mark_but_not_in_utf_16(
+    run: Run, home: Path, context: Context
+) -> None:
+    file = home / "contexts" / "lab.json"
+    text = file.read_text()
+    file.write_bytes(text.encode("utf-8-sig"))
+    assert run("context", "ls", "-q").out == "lab\n"
+    file.write_bytes(text.encode("utf-16"))
+    assert "lab.json is not UTF-8" in run("context", "ls", "-q").err

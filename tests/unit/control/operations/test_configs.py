@@ -427,3 +427,22 @@ async def test_template_syntax_is_checked_only_for_template_configs(lab: Control
         await create_template(lab, many)
     await create_config(lab, "plain", b"{{ .Node.ID }}")
     assert lab.configs.inspect(ADMIN, "plain")["template"] is False
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+async def test_utf_16_is_refused_in_a_template_but_stored_in_a_plain_config(
+    lab: ControlLab, encoding: str
+) -> None:
+    content = 'password={{ secret "db" }}'.encode(encoding)
+    with pytest.raises(InvalidRequest, match="save it as UTF-8"):
+        await create_template(lab, content, "app")
+    await create_config(lab, "app", content)
+    assert b64decode((await lab.configs.read(ADMIN, "app"))["data"]) == content
+
+
+async def test_template_may_be_in_latin_1_except_for_its_placeholders(lab: ControlLab) -> None:
+    """Java reads its properties in Latin-1, and the text between placeholders is only copied."""
+    await create_template(lab, b'# caf\xe9\npassword={{ secret "db" | properties }}')
+    assert lab.configs.inspect(ADMIN, "app.conf")["inserts"] == ["db"]
+    with pytest.raises(InvalidRequest, match="save it as UTF-8"):
+        await create_template(lab, b'{{ secret "db" | field "caf\xe9" }}', "other")

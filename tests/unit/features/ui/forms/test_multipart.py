@@ -47,3 +47,15 @@ def test_form_with_too_many_fields_is_refused() -> None:
 def test_content_types_other_than_multipart_are_refused(kind: str) -> None:
     with pytest.raises(InvalidRequest, match="open the form again"):
         parse_parts(kind, encode_multipart({"name": "db"}))
+
+
+def test_text_field_that_is_not_utf_8_is_refused() -> None:
+    body = encode_multipart({"labels": "city=Koln"}).replace(b"Koln", b"K\xf6ln")
+    with pytest.raises(InvalidRequest, match="labels is not UTF-8"):
+        parse_parts(MULTIPART, body)
+
+
+@pytest.mark.parametrize("start", ["", "a"])
+def test_oversized_text_field_is_reported_even_if_the_cut_splits_a_character(start: str) -> None:
+    body = encode_multipart({"labels": start + "\u00e9" * BODY_LIMIT})[: BODY_LIMIT + 1]
+    assert parse_parts(MULTIPART, body).cut_at == "labels"
