@@ -17,7 +17,6 @@ from typing import Final, TypeVar
 from strongroom.cluster.cli.secrets.new_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.service_changes import update_request
-from strongroom.cluster.client.this_release import require_upgraded_managers
 from strongroom.cluster.features.adopt.moves import Adoption, Move
 from strongroom.cluster.features.adopt.originals import Original
 from strongroom.cluster.features.adopt.planning import Plan
@@ -271,9 +270,6 @@ class Objects:
             for name, value in self._values.items()
             if not self._exists("secret", name)
         ]
-        if any(self._read_once.get(secret.name) == read_once.KEY for secret in missing):
-            # Older managers would keep only one earlier value of an encryption key.
-            require_upgraded_managers(self._connection)
         with closing(self._imported.store(missing)) as responses:
             for secret, response in zip(missing, responses, strict=True):
                 if response is None:  # its labels hide it from this operator

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.clusters.command_line import RUN_TIMEOUT_S
-from tests.harness.release.releases import NEW, ReleaseCluster
+from tests.harness.release.releases import NEW, PREVIOUS, ReleaseCluster
 
 _ONLY_READS = re.compile(
     r"(strongroom|\$BACKUP_READER) [\w -]*? "
@@ -38,13 +38,16 @@ def run_story(site: ReleaseCluster, *, only_changes: bool = False) -> list[LineR
     `only_changes`: leave out commands that only read, where no test compares their output.
     """
     shell, manager = site.admin, site.cluster.managers[0]
-    reader = NEW if Path(manager.argv[0]).parent == NEW.scripts else shell.release
+    is_upgraded = Path(manager.argv[0]).parent == NEW.scripts
+    reader = NEW if is_upgraded else shell.release
+    importer = shell.release if is_upgraded else PREVIOUS  # today's import needs today's managers
     env = {
         **shell.env,
         "PATH": f"{shell.release.scripts}:{shell.env['PATH']}",
         "JOIN": manager.join,
         "SOCKET": str(manager.admin_socket),
         "BACKUP_READER": reader.program("strongroom"),
+        "IMPORTER": importer.program("strongroom"),
         "DIGEST": _SIGNED["digest"],
     }
     for name, part in (("signing.pub", "public_key"), ("image.sig", "document")):

@@ -24,7 +24,7 @@ DIGESTS = {"digests": [f"sha256:{0:064}"]}
 CSR = base64.b64encode(make_csr(new_key())).decode()
 UNLOCK_KEY = UnlockKey.generate(Entropy()).for_cluster().to_json()
 RECOVERY_KEY = RecoveryKey.generate(Entropy()).for_cluster().to_json()
-MARKED = {"value": "dg==", "mark": base64.b64encode(bytes(32)).decode()}
+IMPORTED = {"name": "idle", "value": "dg=="}
 SPEC = {"uid": 20_001, "gid": 20_001, "labels": {"team": "red"}, "replicas": 0}
 Body = bytes | dict[str, Any] | None
 SPEC_OF_CONTENT = {"Name": "docker-{caller}", "Labels": {"team": "red"}, "Data": "dg=="}
@@ -93,12 +93,12 @@ TABLE = (
     Row("DELETE", "/v1/secrets/{name}", OPERATORS, "/v1/secrets/held"),
     Row(
         "POST", "/v1/imports/secrets", OPERATORS,
-        body={"secrets": [{**MARKED, "name": "imported-{caller}", "labels": ["team=red"]}]},
+        body={"secrets": [{**IMPORTED, "name": "imported-{caller}", "labels": ["team=red"]}]},
     ),
-    Row("POST", "/v1/imports/versions", OPERATORS, body={"secrets": [{**MARKED, "name": "idle"}]}),
+    Row("POST", "/v1/imports/versions", OPERATORS, body={"secrets": [{**IMPORTED, "named": True}]}),
     Row(
         "POST", "/v1/imports/comparisons", ALL.replace("auditor ", ""),
-        body={"secrets": [{"name": "idle", "mark": MARKED["mark"]}]},
+        body={"secrets": [IMPORTED]},
     ),
     Row("POST", "/v1/configs", OPERATORS, "/v1/configs?name=new-{caller}&label=team=red", b"c"),
     Row("GET", "/v1/configs", ALL),

@@ -102,8 +102,8 @@ BUGS: Final = {
         (
             (
                 "cluster/control/operations/exposed_values.py",
-                "if not _has_lost_version(self.store.view, secret):",
-                "if False:",
+                'return "" if _has_lost_version(self.store.view, secret) else fault',
+                'return ""',
             ),
         ),
         first=20,

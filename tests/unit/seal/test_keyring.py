@@ -1,5 +1,6 @@
 """Tests the store's keyring: hiding record names, rotating keys, and its own encryption."""
 
+from codecs import BOM_UTF8
 from dataclasses import replace
 
 import pytest
@@ -248,7 +249,11 @@ def test_storage_prefixes_change_when_the_key_that_hashes_record_names_changes(
 def test_hash_of_a_secret_value_ignores_a_trailing_newline(keyring: Keyring):
     digest = keyring.value_digest(SecretBytes(b"value"))
     assert keyring.value_digest(SecretBytes(b"value\r\n")) == digest
+    assert keyring.value_digest(SecretBytes(BOM_UTF8 * 2 + b"value")) == digest
     assert keyring.value_digest(SecretBytes(b"value ")) != digest
+    marked = keyring._blinder.blind(b"value|" + BOM_UTF8 + b"value")
+    assert keyring.marked_value_digest(SecretBytes(BOM_UTF8 + b"value\n")) == marked
+    assert keyring.value_digest(SecretBytes(b"value")) == keyring._blinder.blind(b"value|value")
     assert replace(keyring, index_key=ROOT_KEY).value_digest(SecretBytes(b"value")) != digest
 
 

@@ -50,18 +50,23 @@ def compare(
     Commit the record before the caller learns anything of the response.
     """
     result = _judge(store, principal, secret, as_stored(store, secret, entry))
-    digest = store.keyring.value_digest(entry.value)
+    digest = ExposedValues(store).compute_digest(entry.value)
     outcome, after = comparisons.count(secret, digest, is_same=result["verdict"] == Verdict.SAME)
     if outcome is Outcome.EXHAUSTED:
         result = {"name": entry.name, "verdict": Verdict.EXHAUSTED}
     return outcome, result, after
 
 
+def is_counted(store: SealedStore, secret: SecretRecord, entry: Entry) -> bool:
+    """Return whether an earlier comparison has counted `entry` as a miss."""
+    return comparisons.is_counted(secret, ExposedValues(store).compute_digest(entry.value))
+
+
 def with_note(
     store: SealedStore, secret: SecretRecord, entry: Entry, verdict: Verdict
 ) -> SecretRecord:
     """Return `secret` after a real import has got this `verdict` for `entry`."""
-    digest = store.keyring.value_digest(entry.value)
+    digest = ExposedValues(store).compute_digest(entry.value)
     return imports.remember(secret, verdict, digest, store.cluster.first_version)
 
 

@@ -5,16 +5,17 @@ from codecs import BOM_UTF8
 import msgspec
 import pytest
 
-from strongroom.cluster.control.operations.rollouts import RolloutActions
 from strongroom.cluster.control.operations.secrets import NewSecret
 from strongroom.cluster.control.rules.secrets import imports, versions
 from strongroom.cluster.features.imports.manager.entries import Entry
 from strongroom.cluster.features.imports.manager.operations import Imports
 from strongroom.cluster.protocol.api.secrets import Prune, Rollback, VersionTerms
+from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import LostVersion, NodeState
 from strongroom.cluster.store.records.secrets import LeakedDigest, RotationSchedule, ValueMark
+from strongroom.cluster.store.records.services import FailureAction
 from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.operations.rotating import rotate, run_placement
@@ -116,11 +117,15 @@ async def test_equal_entry_becomes_the_last_import_but_not_in_a_dry_run(lab):
 
 async def test_entry_whose_rollout_was_rolled_back_fails_until_it_is_corrected(lab):
     await create(lab)
-    await lab.create_service("app", "db")
-    await lab.join("n1")
-    await lab.run_rounds(lab.duty())
-    rollout = (await store(lab, b"bad"))["rollout"]
-    await RolloutActions(lab.requests).rollback(lab.context(), rollout)
+    node = await lab.join("n1")
+    policy = UpdateDraft(canary=1, on_failure=FailureAction.ROLLBACK)
+    await lab.create_service("web", "db", update=policy)
+    await run_placement(lab)
+    await lab.report_mounted("web", node, {"db": 1})
+    await store(lab, b"bad")
+    await run_placement(lab)
+    await lab.report_mounted("web", node, {"db": 1}, error="no space")
+    await run_placement(lab)
     for _ in range(2):
         assert await compare(lab, b"bad") == {"name": "db", "verdict": "rolled-back", "version": 2}
     with pytest.raises(Conflict):
