@@ -66,8 +66,8 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.name is not None and not _is_output_a_pipe():
         return fail(
             "a value is written only to a pipe, so that it reaches no disk or screen; add "
-            "`| strongroom secret rotate NAME - --already-set` or "
-            "`| strongroom secret create NAME -`",
+            "`| strongroom secret rotate NAME - --raw --already-set` or "
+            "`| strongroom secret create NAME - --raw`",
             USAGE,
         )
     root = get_mount_root(arguments)

@@ -13,7 +13,7 @@ Several lines and binary data, such as a PEM file or a random key, need every by
 import codecs
 import re
 from collections.abc import Sequence
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -24,6 +24,25 @@ Dropped = Literal["bom", "cr", "lf"]
 # Not `str.isprintable`, which changes with Python's version of Unicode: stored digests depend on
 # this. A lone CR is what `$(cat FILE)` leaves of a CRLF.
 _LINE: Final = re.compile("(\ufeff*+)([^\x00-\x08\x0a-\x1f\x7f-\x9f]*+)(\r?)(\n?)")
+
+
+class Meant(NamedTuple):
+    """The value that a user's input stands for, and what was dropped from the input."""
+
+    value: SecretBytes
+    dropped: list[Dropped]
+
+
+def interpret(given: SecretBytes, *, raw: bool, is_key: bool) -> Meant:
+    """Return the value to store for a user's input; with `raw`, that is every byte of it.
+
+    Raises InvalidRequest as `check_meaning` does.
+    """
+    if raw:
+        return Meant(given, [])
+    check_meaning(given, "the value", is_key=is_key)
+    dropped = dropped_from(given)
+    return Meant(line_of(given) if dropped else given, dropped)
 
 
 def line_of(value: SecretBytes) -> SecretBytes:
@@ -56,22 +75,42 @@ def describe(dropped: Sequence[Dropped]) -> str:
     return " and ".join(dict.fromkeys(words))
 
 
+def describe_result(dropped: Sequence[Dropped], *, is_retained: bool = False) -> str:
+    """Return a sentence about what was `dropped`, unless the secret's value has it already."""
+    if is_retained:
+        return (
+            f"the secret has this value with {describe(dropped)}, so nothing was dropped; to "
+            "change that, give only the line's text, as `printf %s` does"
+        )
+    return f"dropped {describe(dropped)}; to store every byte, add --raw"
+
+
+def is_blank(value: SecretBytes) -> bool:
+    """Return whether `value` has nothing but white space and byte-order marks."""
+    return not value.reveal().replace(codecs.BOM_UTF8, b"").strip()
+
+
 def check_meaning(value: SecretBytes, what: str, *, is_key: bool) -> None:
     """Raise InvalidRequest if `line_of(value)` may not be what the user means.
 
     `what` names the value in the message. `is_key` says that its secret is labelled
     `read-once=key`: data may be encrypted with the line, or with all of its bytes.
     """
-    content = value.reveal()
-    if not content.replace(codecs.BOM_UTF8, b"").strip():
+    if is_blank(value):
         raise InvalidRequest(
             f"{what} is blank, as when `echo` prints an unset variable; check what should provide "
             "it, or add --raw to store white space"
         )
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if value.reveal().startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise InvalidRequest(
             f"{what} begins with the byte-order mark of UTF-16; if it is text, save it as UTF-8; "
             "to store its bytes as they are, add --raw"
+        )
+    text = value.reveal().removeprefix(codecs.BOM_UTF8).strip()
+    if _match(value) is None and _match(SecretBytes(text)) is not None:
+        raise InvalidRequest(
+            f"{what} is one line of text with blank lines around it; remove them, or add --raw to "
+            "store them too"
         )
     if is_key and (dropped := dropped_from(value)):
         raise InvalidRequest(

@@ -36,6 +36,7 @@ MAY_REVEAL = {
         "undoes the line ends that a browser put into a typed value"
     ),
     "cluster/client/context_files.py": "writes the operator's key, 0600",
+    "cluster/client/given_values.py": "asks the managers whether a secret has a given value",
     "cluster/client/credentials.py": "reads and shows tokens and keys on the terminal or in a file",
     "cluster/features/backup_export/writing.py": (
         "writes a backup's values to a pipe or a tmpfs, for its key"
@@ -43,7 +44,7 @@ MAY_REVEAL = {
     "cluster/features/imports/copies.py": "finds one imported value inside another",
     "cluster/features/imports/templates.py": "splits an imported value at its variables",
     "cluster/features/imports/formats.py": "reads the values in a file to import",
-    "cluster/features/imports/marked_values.py": (
+    "cluster/features/imports/imported_values.py": (
         "puts imported values into the body of their request"
     ),
     "cluster/control/operations/configs.py": (
@@ -70,7 +71,7 @@ MAY_REVEAL = {
     "cluster/pki/generated_keys.py": "derives the public half of a key that was just generated",
     "cluster/pki/join_token.py": "writes the token for the operator, and its digest for the store",
     "cluster/pki/trust_bundle.py": "sends a token to a manager that has proven its cluster",
-    "cluster/pki/value_mark.py": "derives from a value, with a key, the marks that recognise it",
+    "cluster/pki/key_digest.py": "derives the label of an adopted project from the operator's key",
     "cluster/protocol/value_lines.py": "removes from a line of text what `echo` or an editor added",
     "cluster/host/written_files.py": "removes from tokens and keys what copying added",
     "cluster/seal/aead.py": "hands keys and plaintext to the cipher",

@@ -31,9 +31,6 @@ _ADVICE: Final = {
     ),
     r"a caller of role": "ask an admin",
     r"it is unknown whether the change": "check the object's page before you send the form again",
-    r"the value ends with a newline": (
-        "if that is a mistake, open the secret and rotate it to the value without the newline"
-    ),
 }
 """The advice that replaces a message's own, by the start of its first clause, which is stable."""
 _NOTES: Final = r"( \((?:request |an earlier attempt ).*\))?"
@@ -43,6 +40,8 @@ _PHRASES: Final = {
     r"--label ([^\s`]+)(?!.*`)": r"the label `\1`",
     r"use --generate password, and a config with --template": "choose Password, and use a template",
     r"`--secret (source=\S+)`": r"`strongroom service update SERVICE --secret-add \1`",
+    r"add --raw": 'tick "Store every byte"',
+    r", as `printf %s` does|, as when `echo` prints an unset variable": "",
     r"repeat this command": "send the form again",
 }
 

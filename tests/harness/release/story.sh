@@ -177,10 +177,10 @@ strongroom token ls --format json
 
 # import
 printf 'DB_URL=postgres://db/app\nTOKEN="two words"\n' > app.env
-strongroom secret import app.env --prefix app- --dry-run --format json
-strongroom secret import app.env --prefix app- --format json
+$IMPORTER secret import app.env --prefix app- --dry-run --format json
+$IMPORTER secret import app.env --prefix app- --format json
 printf 'TOKEN=changed\n' > app.env
-strongroom secret import app.env --prefix app- --rotate --format json
+$IMPORTER secret import app.env --prefix app- --rotate --format json
 
 # a rotation with a hook, which stays in its overlap
 strongroom hook ls --format json
@@ -207,7 +207,7 @@ strongroom sign-on show --format json
 # backups
 strongroom backup key create --output recovery.key
 strongroom backup key ls --format json
-printf 'in the full backup\n' | strongroom secret create backed-up -
+printf 'in the\nfull backup\n' | strongroom secret create backed-up -
 strongroom --context nightly backup create full.backup --format json
 printf '\377\000 in the increment' | strongroom secret rotate backed-up -
 strongroom backup create --since full.backup increment.backup
@@ -267,14 +267,14 @@ strongroom backup create signed.backup
 $BACKUP_READER backup verify - --unlock-key-file bob.key --format json < signed.backup
 $BACKUP_READER backup export signed.backup --unlock-key-file bob.key --secret confined --raw | grep -x "it's confined"
 $BACKUP_READER backup export signed.backup --unlock-key-file bob.key --secret confined \
-    | strongroom secret import - --prefix copy- --format json
+    | $IMPORTER secret import - --prefix copy- --format json
 strongroom secret inspect copy-confined --format json
 strongroom backup rights ls --format json
 strongroom backup rights admit team/blue
 
 # an application's .env file
 printf 'DB_PASSWORD=first\nAPI_KEY="two words"\n' > store.env
-strongroom secret import store.env --service store --format json
+$IMPORTER secret import store.env --service store --format json
 strongroom service inspect store --format json
 
 # fields and base64 in templates
@@ -297,7 +297,7 @@ strongroom backup rights ls --admin-socket $SOCKET --format json
 
 # a URL that follows the password in it
 printf 'PASSWORD=first\nURL=postgres://app:${PASSWORD}@db/app\n' > linked.env
-strongroom secret import linked.env --service linked --templates --format json
+$IMPORTER secret import linked.env --service linked --templates --format json
 printf second | strongroom secret rotate linked-password - --patience 2m --format json
 strongroom secret inspect linked-password --format json
 strongroom service inspect linked --format json
@@ -351,9 +351,9 @@ strongroom service inspect absolute --format json
 strongroom ca rotate root --detach
 
 # flat YAML, and an import that waits without --service
-printf 'password: first\ntoken: "two words"\n' | strongroom secret import - --from yaml --prefix flat- --format json
+printf 'password: first\ntoken: "two words"\n' | $IMPORTER secret import - --from yaml --prefix flat- --format json
 strongroom service create flat --secret flat-password --secret flat-token
-printf 'password: second\n' | strongroom secret import - --from yaml --prefix flat- --rotate --timeout 30s --format json
+printf 'password: second\n' | $IMPORTER secret import - --from yaml --prefix flat- --rotate --timeout 30s --format json
 
 # an update without a real difference, and the state of a task
 strongroom service update flat --secret flat-token --secret flat-password --format json

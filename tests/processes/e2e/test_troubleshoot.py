@@ -184,8 +184,7 @@ def test_documented_steps_fix_a_program_with_an_old_value(machine: Machine) -> N
 def test_documented_steps_fix_a_failed_login_after_a_rotation(machine: Machine) -> None:
     here = "a-login-fails-after-a-rotation"
     (show_rotation,) = read_page_commands(f"troubleshoot#{here}")
-    warning = require_quote(here, "the value ends with a newline")
-    assert warning in capture_output(machine, "echo two | strongroom secret rotate db")
+    machine.ok("echo two | strongroom secret rotate db")
     assert "schedule: -" in machine.ok(show_rotation)
     show = require_quote(
         here, "sudo strongroom-agent exec --service web --job -- cat /run/secrets/db"

@@ -96,16 +96,11 @@ def test_value_is_the_first_text_box_after_the_name(person: BrowserUser) -> None
     assert person.tab.evaluate("document.querySelector('textarea').name") == "value"
 
 
-def test_final_line_break_is_pointed_out_and_can_be_removed_before_sending(cluster, person):
-    is_warned = "document.getElementById('newline').checkVisibility()"
+def test_final_line_break_of_a_typed_password_is_dropped(cluster, person):
     person.open("/edit/new-secret")
-    person.fill(name="entered", value="two\nlines\n")
-    assert person.tab.evaluate(is_warned) is False
-    person.fill(value="password\n\n")
-    assert person.tab.evaluate(is_warned)
-    assert_usable(person)
-    person.tab.evaluate("document.querySelector('#newline button').click()")
+    person.fill(name="entered", value="password\n")
     person.follow("Create secret")
+    person.wait_for_text("dropped the final line break")
     cluster.create_service("enter", 20020, "entered")
     assert_file(cluster, "enter", "entered", b"password")
 

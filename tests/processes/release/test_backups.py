@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_root
 
 CASES = {
     "full, by an unlock key": (
-        ["full.backup"], "--unlock-key-file=bob.key", b"in the full backup\n",
+        ["full.backup"], "--unlock-key-file=bob.key", b"in the\nfull backup\n",
     ),
     "incremental, by the recovery key": (
         ["full.backup", "increment.backup"], "--recovery-key-file=recovery.key",

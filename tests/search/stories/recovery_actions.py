@@ -281,7 +281,7 @@ def replace_lost(story: Story, which: str, value: str) -> None:
         typed = done.stdout
     if modelled.hook and typed not in story.seen.logins[modelled.name]:
         story.stage.change_redis_user(modelled.name, f">{typed}")
-    line = f"secret rotate {modelled.name} - --detach --format json"
+    line = f"secret rotate {modelled.name} - --raw --detach --format json"
     done = story.run(line + " --already-set" * modelled.hook, 0, INCOMPLETE, stdin=typed)
     if (number := json.loads(done.stdout)["version"]) != modelled.primary:
         modelled.set_by_hand(number, typed, None, model.now, time.time())

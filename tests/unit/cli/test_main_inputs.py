@@ -64,27 +64,6 @@ def test_dash_argument_after_flags_reads_from_standard_input(
     assert manager.get_only_request().body == b"piped"
 
 
-@pytest.mark.parametrize(
-    ("value", "message"),
-    [
-        (b"s3cret\n", "newline"),
-        (b"s3cret\r\n", "newline"),
-        (b"\xef\xbb\xbfs3cret", "byte-order mark"),
-        (b"s3cret", ""),
-        (b"-----BEGIN-----\nx\n-----END-----\n", ""),
-    ],
-)
-def test_trailing_newline_or_byte_order_mark_is_stored_with_a_warning(
-    run: Run, manager: Canned, context: Context, value: bytes, message: str
-) -> None:
-    manager.on("POST /v1/secrets", CREATED)
-    done = run("secret", "create", "db", stdin=value)
-    assert done.code == 0
-    assert manager.get_only_request().body == value
-    assert message in done.err
-    assert bool(message) == bool(done.err)
-
-
 def test_service_update_warns_if_a_label_or_constraint_to_remove_does_not_exist(
     run: Run, manager: Canned, context: Context
 ) -> None:

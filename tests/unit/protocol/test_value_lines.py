@@ -26,7 +26,7 @@ def test_line_is_the_same_value_with_any_mark_and_ending(text, mark, end):
 
 
 @pytest.mark.parametrize(
-    "content", [b"a\nb\n", b"a\n\n", BOM + b"a\r\nb\r\n", b"a\rb\n", b"\x00a\n", b"\xe4\n"]
+    "content", [b"a\nb\n", b"a\n\nb\n\n", BOM + b"a\r\nb\r\n", b"a\rb\n", b"\x00a\n", b"\xe4\n"]
 )
 def test_several_lines_and_binary_data_stay_whole_also_for_a_key(content):
     value = SecretBytes(content)
@@ -42,6 +42,7 @@ def test_several_lines_and_binary_data_stay_whole_also_for_a_key(content):
         *((blank, False) for blank in (b"\n", b"\r\n", b" \t", b"\n\n", BOM, BOM + b"\r\n")),
         (codecs.BOM_UTF16_LE + "pw".encode("utf-16-le"), False),
         (codecs.BOM_UTF16_BE + "pw".encode("utf-16-be"), False),
+        *((padded, False) for padded in (b"pw\n\n", b"pw\r\n \r\n", BOM + b"\npw")),
         (b"key\n", True),
         (BOM + b"key", True),
     ],

@@ -1,6 +1,6 @@
 // Comforts for a form, which also works without them: the command follows the entries, a file that
-// is too large is refused before it is sent, a line break at the end of a masked value is pointed
-// out, secrets can be searched, and leaving the page empties the value.
+// is too large is refused before it is sent, secrets can be searched, and leaving the page empties
+// the value.
 "use strict";
 
 {
@@ -9,7 +9,6 @@
   const form = document.querySelector(".editing form");
   const command = document.querySelector("#same code");
   const find = form.querySelector("#find");
-  const newline = form.querySelector("#newline");
   let newest = 0;
 
   const showCommand = async () => {
@@ -28,8 +27,6 @@
     const { source, value, file, kind } = form.elements;
     if (kind) kind.required = source.value === "generated" || !value;
     if (!value) return;
-    // Only after a single line: a key or certificate of several lines normally ends with one.
-    newline.hidden = !/^[^\n]*\n+$/.test(value.value);
     const size = file.files[0]?.size ?? 0;
     const fits = source.value !== "file" || size <= VALUE_LIMIT;
     value.required = source.value === "typed";
@@ -57,12 +54,6 @@
     find.addEventListener("input", () => showFound().catch(() => {}));
     find.addEventListener("keydown", (event) => event.key === "Enter" && event.preventDefault());
   }
-  newline?.querySelector("button").addEventListener("click", () => {
-    const { value } = form.elements;
-    value.value = value.value.replaceAll("\n", "");
-    value.focus();
-    checkValue();
-  });
   form.addEventListener("input", (event) => {
     checkValue();
     if (!UNSENT.includes(event.target.name)) showCommand().catch(() => {});

@@ -3,13 +3,11 @@
 import pytest
 
 from strongroom.cluster.client import cautions
-from strongroom.cluster.client.credentials import describe_additions
 from strongroom.cluster.client.rotation_report import describe_queue
 from strongroom.cluster.features.ui import advice as advice_module
 from strongroom.cluster.features.ui.advice import advise
 from strongroom.cluster.features.ui.commands import Commands
-from strongroom.cluster.protocol import errors, read_once
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol import errors, read_once, value_lines
 
 PROD = Commands("prod")
 
@@ -23,7 +21,7 @@ PROD = Commands("prod")
             *cautions.of_read_once({"name": "db", "read_once": read_once.PASSWORD}),
             'href="/edit/roll-back?secret=db"',
         ),
-        (*describe_additions(SecretBytes(b"a\n"), "the value"), "rotate it"),
+        (value_lines.describe_result(["lf"]), "tick"),
         (*cautions.of_damage({"damaged": ["receipt"]}), "send the form again"),
     ],
 )

@@ -182,6 +182,14 @@ def test_submitting_a_form_shows_the_equivalent_cli_command(
         ("new-secret", {"name": "db", "labels": "a", "value": VALUE}, "labels", "KEY=VALUE"),
         ("new-secret", {"name": "db", "labels": "a=1\r\na=2"}, "labels", "each key once"),
         ("new-secret", {"name": "db", "value": ""}, "value", "enter a value"),
+        ("new-secret", {"name": "db", "value": "\r\n"}, "value", "blank"),
+        (
+            "new-secret",
+            {"name": "db", "labels": "read-once=key", "value": "k\r\n"},
+            "value",
+            "tick",
+        ),
+        ("rotate?secret=db", {"source": "file", "file": "\n"}, "file", "blank"),
         ("new-secret", {"name": "db", "source": "file", "value": VALUE}, "file", "not empty"),
         ("new-secret", {"name": "db", "value": VALUE * 64_000}, "value", "511,999"),
         ("new-secret", {"name": "db", "file": bytes(2 * BODY_LIMIT)}, "file", "511,999"),
@@ -218,11 +226,13 @@ def test_invalid_input_shows_an_error_at_its_field_and_writes_nothing(
     [
         ({"value": "a\r\nb\r\n"}, b"a\nb\n", "stored as LF"),
         ({"value": "a\r\nb", "line_ends": "crlf"}, b"a\r\nb", "stored as CRLF"),
-        ({"value": "a\r\n"}, b"a\n", "ends with a newline"),
-        ({"value": "\r\n" * 511_999}, b"\n" * 511_999, "stored as LF"),
-        ({"source": "file", "file": "\ufeffa\r\nb"}, b"\xef\xbb\xbfa\r\nb", "byte-order mark"),
+        ({"value": "a\r\n"}, b"a", "dropped the final line break"),
+        ({"value": "\r\n" * 511_999, "raw": "yes"}, b"\n" * 511_999, "stored as LF"),
+        ({"source": "file", "file": "\ufeffa\r\nb"}, b"\xef\xbb\xbfa\r\nb", "created"),
+        ({"source": "file", "file": "\ufeffa\r\n"}, b"a", "dropped the byte-order mark and"),
+        ({"source": "file", "file": "a\r\n", "raw": "yes"}, b"a\r\n", "FILE --raw"),
     ],
-    ids=["lf", "crlf", "newline", "largest", "file"],
+    ids=["lf", "crlf", "newline", "largest", "file of lines", "file of one line", "raw"],
 )
 def test_new_secret_form_says_how_it_treated_line_endings_and_byte_order_marks(
     page: Browser, manager: Canned, fields: Fields, stored: bytes, text: str
