@@ -120,6 +120,7 @@ def go_to_day(cluster, clock, day):
 def test_provisioning_script_keeps_working_for_90_days_by_renewing_its_certificate(tmp_path):
     """The manual's example script logs in with an operator certificate that would expire during
     that time. It must renew the certificate unattended, and report each renewal on standard error.
+    Its file is outdated for all that time, and must not undo the rotation by hand.
     """
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
@@ -127,16 +128,16 @@ def test_provisioning_script_keeps_working_for_90_days_by_renewing_its_certifica
         job.provision()
         job.provision()
         generated, expires = job.read_delivered(["shop-session-key"]), job.read_expiry()
+        job.ok("secret", "rotate", "shop-api-key", "--overlap=0s", stdin=b"by hand")
         for day in range(LONGEST_PAUSE_DAYS, 91, LONGEST_PAUSE_DAYS):
             go_to_day(cluster, clock, day)
             errors = job.provision()
             previous, expires = expires, job.read_expiry()
             is_renewed = expires != previous
             assert (previous in errors) == is_renewed, (day, errors)
-            assert ("--rotate" in errors) == is_renewed, (day, errors)
             renewals += is_renewed
-            assert job.fetch_version() == 1 + renewals, day
-            assert job.read_delivered() == {b"first"}
+            assert job.fetch_version() == 2, day
+            assert job.read_delivered() == {b"by hand", b"first"}
         assert renewals >= 3
 
         job.write_inputs(b"last")
@@ -161,7 +162,7 @@ def test_ci_job_that_keeps_using_its_original_certificate_is_warned_before_expir
 
         as_root = "--admin-socket", str(cluster.managers[0].admin_socket)
         job.ok("operator", "add", "shop-ci", "--again", "--output", "new.token", *as_root)
-        enrolled = job.run("operator", "enrol", "--again", "--token-file", "new.token")
-        assert "--rotate" in enrolled.stderr
-        job.refused(1, "secret", "import", "values", "--keep-names", "--label", "app=shop")
+        job.ok("operator", "enrol", "--again", "--token-file", "new.token")
+        job.ok("secret", "import", "values", "--keep-names", "--label", "app=shop")
         job.provision()
+        assert job.fetch_version() == 1

@@ -114,7 +114,7 @@ def test_import_examples_print_the_documented_output(site: CommandLineSite) -> N
     admin.ok("service", "create", "imported", "--secret", "db-password", "--secret", "api-key")
     assert site.agent.read("imported", "db-password") == b"second"
     assert site.agent.read("imported", "api-key") == b"4711"
-    assert "exists already" in admin.refused(1, "secret", "import", "-", stdin=b"API_KEY=other")
+    assert "--rotate" in admin.refused(1, "secret", "import", "-", stdin=b"API_KEY=other")
     admin.ok("service", "rm", "imported")
     for name in ("db-password", "api-key"):
         wait_until(lambda name=name: admin.run("secret", "rm", name).code == 0, "removed")

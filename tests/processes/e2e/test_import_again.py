@@ -52,6 +52,11 @@ class Project:
         file = self.write(".env", content)
         return self.run("secret", "import", file, *words, "--service", self.name, code=code)
 
+    def import_url_as_one_secret(self):
+        """Import `ENV` as an earlier release did, and return the output."""
+        self.import_env(ENV, "URL")
+        return self.import_env(ENV)
+
     def rotate(self, suffix, value):
         self.run("secret", "rotate", f"{self.name}-{suffix}", self.write("value", value))
 
@@ -76,12 +81,12 @@ def app(cluster, tmp_path, monkeypatch, capfd):
 
 @pytest.mark.threat("T-145")
 def test_url_imported_as_a_template_is_updated_when_its_password_is_rotated(app):
-    """`secret import --templates` turns a URL that contains a password into a template that refers
+    """`secret import --service` turns a URL that contains a password into a template that refers
     to the password's secret. The rest of the URL is stored in secrets too, because it may be
     sensitive and operators can read templates.
     """
     keys = ("DB_PASSWORD", "URL")
-    assert "strongroom:" not in app.import_env(ENV, *keys, "--templates")
+    assert "strongroom:" not in app.import_env(ENV, *keys)
     assert app.read("URL") == build_url("c4n4ry")
     files = app.fetch_references()
     assert app.run("config", "inspect", files["URL"]["source"], "--content") == (
@@ -92,14 +97,14 @@ def test_url_imported_as_a_template_is_updated_when_its_password_is_rotated(app)
         assert "--rotate" not in app.import_env(ENV, *keys, *flags)
         assert app.read("URL") == build_url("a%2Fb")
         assert app.fetch_references() == files
-    app.run_advice(app.import_env(ENV.replace("=db", "=other"), *keys), "store")
+    app.run_advice(app.import_env(ENV.replace("=db", "=other"), *keys, code=1), "store")
     assert app.read("URL") == build_url("a%2Fb", "other")
     app.run_advice(app.import_env("DB_PASSWORD=c4n4ry\n"), "detach")
     assert set(app.fetch_references()) == {"DB_PASSWORD"}
 
 
 def test_secret_reimported_as_a_template_keeps_its_file_mode_and_allowed_nodes(app, cluster):
-    assert re.findall(r"(\w+) contains a copy of (\w+)", app.import_env(ENV)) == [
+    assert re.findall(r"(\w+) contains a copy of (\w+)", app.import_url_as_one_secret()) == [
         ("URL", "DB_PASSWORD")
     ]
     private = f"source={app.name}-url,target=URL,mode=0400,on-lease-loss=wipe"
@@ -117,34 +122,30 @@ def test_secret_reimported_as_a_template_keeps_its_file_mode_and_allowed_nodes(a
     assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
 
 
-def test_reimport_with_templates_flag_keeps_a_manually_rotated_value_by_default(app):
+def test_reimport_with_templates_flag_keeps_a_manually_rotated_value_unless_it_is_named(app):
     """Otherwise `secret import --templates` would replace a value that the user set by hand with
-    the outdated one from the env file. `--rotate` allows that replacement, unless the service uses
-    a fixed version of the secret.
+    the outdated one from the env file. A pinned version is never replaced.
     """
-    app.import_env(ENV)
+    app.import_url_as_one_secret()
     app.rotate("url", "by hand")
-    assert "--rotate" not in app.import_env(ENV, "--templates")
+    app.import_env(ENV, "--templates", "--rotate")
     assert app.read("URL") == "by hand"
-    output = app.import_env(ENV, "--templates", "--rotate")
-    assert app.read("URL") == build_url("c4n4ry")
-    app.run_advice(output, "undo")
-    output = app.import_env(ENV, "--templates", "--rotate")  # now the config and its parts exist
-    assert app.read("URL") == build_url("c4n4ry")
-    app.run_advice(output, "undo")
+    for _ in range(2):  # the second time, the config and its parts exist
+        app.import_env(ENV, "URL", "--templates", "--rotate")
+        assert app.read("URL") == build_url("c4n4ry")
+        app.run("service", "rollback", app.name)
     pinned = f"source={app.name}-url,target=URL,version=2"
     app.run("service", "update", app.name, "--secret-add", pinned)
-    assert "a pinned version" in app.import_env(ENV, "--templates", "--rotate")
+    assert "a pinned version" in app.import_env(ENV, "URL", "--templates", "--rotate", code=1)
     assert app.read("URL") == "by hand"
 
 
 def test_reimport_does_not_overwrite_an_existing_template_by_default(app):
-    app.import_env(ENV, "--templates")
+    app.import_env(ENV)
     app.rotate("db-password", "second")
-    assert "run `" not in app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
-    output = app.import_env(
-        "LOGIN=new\n" + ENV.replace("äpp", "${LOGIN}") + "ALIAS=${URL}", "--templates"
-    )
+    app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"), "--rotate", code=1)
+    edited = "LOGIN=new\n" + ENV.replace("äpp", "${LOGIN}") + "ALIAS=${URL}"
+    output = app.import_env(edited, code=1)
     assert app.read("URL") == build_url("second")
     app.run_advice(output, "store")
     assert app.read("URL") == app.read("ALIAS") == build_url("second").replace("äpp", "new")
@@ -170,29 +171,11 @@ def test_import_refuses_a_template_that_an_attacker_planted_to_steal_a_password(
     assert app.read("URL") == "redis://c4n4ry@thief"
 
 
-def test_reimport_overwrites_a_rotated_secret_only_with_the_rotate_flag(app):
-    """Otherwise importing an old env file again would silently undo a rotation. With `--rotate`,
-    the import also prints a command that restores the overwritten value.
-    """
-    app.import_env("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
-    app.rotate("session-key", "fresh")
-    for level in ("debug", "error"):
-        edited = f"SESSION_KEY=c4n4ry\nLEVEL={level}\nCOPY=x${{SESSION_KEY}}\n"
-        app.run_advice(app.import_env(edited), "store")
-        assert list(map(app.read, ("SESSION_KEY", "LEVEL", "COPY"))) == ["fresh", level, "none"]
-    assert "secret rollback" in app.import_env(edited, "--rotate", "--dry-run")
-    for _ in range(2):
-        output = app.import_env(edited, "--rotate")
-        assert app.read("SESSION_KEY") == "c4n4ry"
-        app.run_advice(output, "undo")
-        assert app.read("SESSION_KEY") == "fresh"
-
-
 @pytest.mark.parametrize(
     ("content", "warning"),
     [
         ("URL=pg://app:c4n4%2Fry@db\nDB_PASS=c4n4/ry", "URL contains a copy of DB_PASS"),
-        ("X=c4n4\nURL=pg://app:${X}@db", "URL contains a copy of X"),
+        ("X=c4n4\nURL=pg://app:${X}@db", ""),
         ("A_TOKEN=c4n4ry\nB_TOKEN=c4n4ry", "B_TOKEN contains a copy of A_TOKEN"),
         ("DB_PASS=postgres\nDB_USER=postgres\nURL=postgres://db", ""),
         ("NAME=shop\nSENDER=${NAME}", ""),

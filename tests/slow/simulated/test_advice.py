@@ -94,9 +94,10 @@ def test_removing_a_secret_in_use_suggests_how_to_detach_it(cluster, admin):
 
 
 def test_reimporting_a_changed_env_file_suggests_how_to_update_the_values(cluster, admin):
-    for value in ("first", "second"):
-        (admin.home / ".env").write_text(f"PASSWORD={value}\n")
-        admin.run_ok("secret import .env --service shop")
+    (admin.home / ".env").write_text("PASSWORD=first\n")
+    admin.run_ok("secret import .env --service shop")
+    (admin.home / ".env").write_text("PASSWORD=second\n")
+    admin.run_failing(1, "secret import .env --service shop")
     admin.follow_advice("secret import")
     assert read_files(cluster, "shop") == {"PASSWORD": b"second"}
 

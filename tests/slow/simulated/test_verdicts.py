@@ -147,15 +147,10 @@ def test_reimporting_unchanged_secrets_does_not_wait_for_an_unrelated_offline_no
     assert took_s < 1
 
 
-def test_secret_import_reports_a_crashed_application_only_if_asked_to_wait(prepare):
-    """If an import specifies no service, it waits for applications only when given `--timeout`."""
+def test_secret_import_reports_a_crashed_application_unless_it_is_detached(prepare):
     trial = prepare("import late-crash unchecked")
     line = "secret import new.env --prefix web- --rotate"
-    assert [trial.run(line + flag).code for flag in (" --timeout 20s", "", " --timeout 20s")] == [
-        6,
-        0,
-        6,
-    ]
+    assert [trial.run(line + flag).code for flag in ("", " --detach", "")] == [6, 0, 6]
 
 
 @pytest.mark.long

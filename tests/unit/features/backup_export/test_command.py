@@ -27,6 +27,7 @@ from strongroom.cluster.features.backup_export.export_format import (
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.unit.backup.lab import BackupLab
@@ -86,6 +87,7 @@ def _run_into(run: Run, descriptor: int, *words: str, stdin: bytes = KEY) -> Com
 
 
 def _accept_secrets(manager: Canned) -> None:
+    manager.on("GET /v1/status", (200, {"format": NEWEST_FORMAT}))
     manager.on("GET /v1/secrets", lambda _: (200, {"secrets": []}))
     manager.on(
         "POST /v1/imports/secrets",
@@ -145,8 +147,9 @@ def test_import_refuses_a_backup_export_with_a_missing_truncated_or_repeated_bat
     assert len(lines) == 3
     assert max(map(len, lines)) <= BATCH_BYTES
     _accept_secrets(manager)
-    planned = run("secret", "import", "-", "--dry-run", "-q", stdin=b"".join(lines))
-    assert planned.out.split() == [secret.name for secret in secrets]
+    imported = run("secret", "import", "-", "-q", stdin=b"".join(lines))
+    assert imported.out.split() == [secret.name for secret in secrets]
+    manager.requests.clear()
     assert run("secret", "import", "-", "S_0", "S_2000", stdin=b"".join(lines)).code == 0
     assert set(_list_created_secrets(manager)) == {"S_0", "S_2000"}
 

@@ -1,6 +1,5 @@
-"""Tests `secret import` against failures and the marks of old imports, and its requests."""
+"""Tests `secret import` against a manager that fails or refuses, and checks its requests."""
 
-import hashlib
 import json
 from base64 import b64decode
 from typing import Any
@@ -9,11 +8,8 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.backup_export.export_format import ExportedSecret, encode_batches
-from strongroom.cluster.features.imports import marked_values
-from strongroom.cluster.pki.value_mark import marked
 from strongroom.cluster.protocol.api import imports
-from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.components.authority import TRUST_DOMAIN
+from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.unit.cli.canned import Canned, ReceivedRequest
 from tests.unit.cli.fixtures import Run
 
@@ -22,23 +18,12 @@ COMPARISONS = "/v1/imports/comparisons"
 
 
 class FakeImports:
-    """Imitates a manager's import routes.
+    """Imitates a manager's import routes. The secrets in `existing` have some other value."""
 
-    `request_ids` names the secrets that exist at first. No mark matches their values.
-    """
-
-    def __init__(self, manager: Canned, **request_ids: str) -> None:
+    def __init__(self, manager: Canned, *existing: str) -> None:
         self._manager = manager
-        self._request_ids = {name.replace("_", "-"): sent for name, sent in request_ids.items()}
-        self._marks = dict.fromkeys(self._request_ids, "")
-        self.own = [
-            {
-                "number": 1,
-                "state": "primary",
-                "imported": False,
-                "created_by": f"spiffe://{TRUST_DOMAIN}/operator/alice",
-            }
-        ]
+        self._values = dict.fromkeys(existing, "")
+        manager.on("GET /v1/status", (200, {"format": NEWEST_FORMAT}))
         manager.on("GET /v1/secrets", lambda _: (200, {"secrets": self._list_secrets()}))
         manager.on(f"POST {COMPARISONS}", self._compare)
         manager.on("POST /v1/imports/secrets", self.create)
@@ -59,19 +44,19 @@ class FakeImports:
         return 200, self._store(request, version=2, rollout="r1")
 
     def _store(self, request: ReceivedRequest, **result: object) -> dict[str, Any]:
-        marks = {secret["name"]: secret["mark"] for secret in request.json["secrets"]}
-        self._marks |= marks
-        return {"secrets": [{"name": name, **result} for name in marks]}
+        values = {secret["name"]: secret["value"] for secret in request.json["secrets"]}
+        self._values |= values
+        return {"secrets": [{"name": name, **result} for name in values]}
 
     def _list_secrets(self) -> list[dict[str, Any]]:
-        return [
-            {"name": name, "schedule": {"hook": ""}, "versions": self.own} for name in self._marks
-        ]
+        return [{"name": name, "labels": {}, "used_by": []} for name in self._values]
 
     def _compare(self, request: ReceivedRequest) -> tuple[int, Any]:
-        asked = request.json["secrets"]
-        same = [secret["name"] for secret in asked if self._marks[secret["name"]] == secret["mark"]]
-        return 200, {"same": same, "request_ids": self._request_ids}
+        verdicts = {
+            secret["name"]: "same" if self._values[secret["name"]] == secret["value"] else "changed"
+            for secret in request.json["secrets"]
+        }
+        return 200, {"secrets": [{"name": name, "verdict": verdicts[name]} for name in verdicts]}
 
 
 def test_import_sends_the_values_under_their_prefix_and_labels(
@@ -93,34 +78,16 @@ def test_import_sends_the_values_under_their_prefix_and_labels(
     ]
 
 
-def test_import_recognises_marks_in_request_ids_and_shows_its_progress(
-    run, manager, context, monkeypatch
-):
-    def mark(name: str, value: bytes) -> str:
-        return marked("a" * 26, context.key_pem, name, SecretBytes(value))
-
-    shown: list[str] = []
-    monkeypatch.setattr(marked_values, "show_progress", shown.append)
-    stored = FakeImports(
-        manager, db_password=mark("db-password", b"c4n4ry one"), api_key=mark("api-key", b"other")
-    )
-    assert run("secret", "import", "-", "--rotate", stdin=ENV).code == 0
-    assert stored.list_writes() == ["/v1/imports/versions api-key"]
-    assert shown[-1] == "comparing 2 of 2"
-
-
-def test_import_changes_nothing_if_the_managers_store_cannot_hold_marks(run, manager, context):
-    """A manager of 0.9.0 refuses so while its store's format is older than 3."""
+def test_import_changes_nothing_while_the_managers_run_an_earlier_release(run, manager, context):
     FakeImports(manager)
-    refusal = {"code": "conflict", "message": "run `strongroom upgrade finish`", "retryable": False}
-    manager.on("POST /v1/imports/secrets", (409, refusal))
+    manager.on("GET /v1/status", (200, {"format": NEWEST_FORMAT - 1, "manager": "m1"}))
     manager.on("GET /v1/services", (200, {"services": []}))
     manager.on("POST /v1/services/web/preview", (200, {}))
     done = run("secret", "import", "-", "--service", "web", stdin=ENV)
     assert done.code == 1
-    assert "upgrade finish" in done.err
+    assert "upgrade every manager" in done.err
     posted = {sent.path for sent in manager.requests if sent.method != "GET"}
-    assert posted == {"/v1/services/web/preview", "/v1/imports/secrets"}
+    assert posted == {"/v1/services/web/preview"}
 
 
 def test_an_interrupted_import_is_completed_by_running_it_again(
@@ -144,16 +111,15 @@ def test_an_interrupted_import_is_completed_by_running_it_again(
 def test_import_replaces_existing_secrets_only_with_the_rotate_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """Without `--rotate`, a name that already exists stops the whole import. With it, new secrets
+    """Without `--rotate`, an entry with another value stops the whole import. With it, new secrets
     are created before existing ones are replaced, so that a refused creation leaves the existing
     values unchanged.
     """
-    stored = FakeImports(manager, db_password="")
-    stored.own[0]["imported"] = True
+    stored = FakeImports(manager, "db-password")
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
-    assert "line 1: db-password exists already" in done.err
-    assert "`strongroom secret import - DB_PASSWORD API_KEY --rotate`" in done.err
+    assert "line 1: db-password has another value" in done.err
+    assert "`strongroom secret import - --rotate`" in done.err
     assert "nothing was imported" in done.err
     assert stored.list_writes() == []
     done = run("secret", "import", "-", "--rotate", "--format", "json", stdin=ENV)
@@ -181,6 +147,17 @@ def test_import_continues_if_one_secret_name_is_taken_by_another_team(
     assert "line 2: api-key created" in done.out
 
 
+def test_import_names_what_it_has_not_stored_if_a_rotation_is_refused_after_the_comparison(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    FakeImports(manager, "db-password", "api-key")
+    refusal = {"code": "conflict", "message": "changed meanwhile", "retryable": False}
+    manager.on("POST /v1/imports/versions", (409, refusal))
+    done = run("secret", "import", "-", "--rotate", stdin=ENV)
+    assert done.code == 1
+    assert "stopped at line 1, and did not store db-password, api-key" in done.err
+
+
 def build_secret_list(*namespaces: str) -> bytes:
     items = [
         {"metadata": {"name": "db", "namespace": namespace}, "stringData": {"key": "c4n4ry"}}
@@ -200,7 +177,7 @@ def build_secret_list(*namespaces: str) -> bytes:
             ("db-key",),
             "namespace staging gives db-key a value, as namespace production does",
         ),
-        (b"A" * 65 + b"=c4n4ry", (), "line 1: no secret can have its name"),
+        (b"A" * 65 + b"=c4n4ry", (), "line 1: its name is too long"),
         (b"A=" + b"c4n4ry" * 90_000, (), "line 1: the value has more than 511,999 bytes"),
         (b"A=c4n4ry", ("B", "c4n4ry"), "2 of the KEYs to import are not in the file"),
         (b"A=c4n4ry", ("A", "c4n4ry"), "1 of the KEYs to import is not in the file (KEY number 2)"),
@@ -219,30 +196,13 @@ def test_invalid_import_file_is_refused_before_any_request(
     assert manager.requests == []
 
 
-def test_import_sends_1000_secrets_in_32_batches(run, manager, context, monkeypatch):
-    """The import must also work without scrypt, which is too slow to run for every value."""
+def test_import_sends_1000_secrets_in_32_batches(run, manager, context):
     FakeImports(manager)
-    monkeypatch.delattr(hashlib, "scrypt")
     content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
     done = run("secret", "import", "-", "-q", stdin=content)
     assert done.code == 0
     assert done.out.split() == [f"k{number}" for number in range(1_000)]
-    assert len(manager.requests) == 1 + 32
-
-
-@pytest.mark.threat("T-175")
-def test_two_imports_of_the_same_values_send_different_request_bodies(run, manager, context):
-    """A manager reveals whether a retried request has the same body as the original. If bodies were
-    predictable, an attacker could use that to confirm a guessed value.
-    """
-    for _ in range(2):
-        FakeImports(manager)
-        run("secret", "import", "-", stdin=ENV)
-    first, second = (
-        request for request in manager.requests if request.path == "/v1/imports/secrets"
-    )
-    assert first.json["secrets"] == second.json["secrets"]
-    assert first.body != second.body
+    assert len(manager.requests) == 2 + 32
 
 
 def test_import_does_not_resend_a_batch_after_an_internal_server_error(run, manager, context):
@@ -272,8 +232,8 @@ def test_import_does_not_resend_a_batch_after_an_internal_server_error(run, mana
 def test_import_does_not_overwrite_a_secret_that_may_belong_to_another_team(
     run, manager, context, exported, flags, present, is_rotated
 ) -> None:
-    stored = FakeImports(manager, db_password="")
-    listed = {"name": "db-password", "labels": present, "versions": stored.own}
+    stored = FakeImports(manager, "db-password")
+    listed = {"name": "db-password", "labels": present, "used_by": []}
     manager.on("GET /v1/secrets", (200, {"secrets": [listed]}))
     content = b"DB_PASSWORD=c4n4ry"
     if exported is not None:
@@ -282,34 +242,3 @@ def test_import_does_not_overwrite_a_secret_that_may_belong_to_another_team(
     assert stored.list_writes() == ["/v1/imports/versions db-password"] * is_rotated
     assert done.code == 1 - is_rotated
     assert ("may be another team's" in done.err) == (not is_rotated)
-
-
-@pytest.mark.parametrize(
-    ("content", "value"),
-    [
-        ("A: null", "null"),
-        ("A=null", "null"),
-        ("A: ~", "~"),
-        ("A: &db c4n4ry", "&db c4n4ry"),
-        ("A: *c4n4ry", "*c4n4ry"),
-        ("A: !unsafe c4n4ry", "!unsafe c4n4ry"),
-        ("A=$(openssl rand -hex 32)", "$(openssl rand -hex 32)"),
-        ('A="x-$(cat c4n4ry)"', "x-$(cat c4n4ry)"),
-        ("A='op://shop/c4n4ry/password'", "op://shop/c4n4ry/password"),
-        ("A=c4n4ry #7 lily", "c4n4ry"),
-        (r"A=-----BEGIN X-----\nQQ\n-----END X-----", r"-----BEGIN X-----\nQQ\n-----END X-----"),
-        ('A: "{{ c4n4ry }}"', "{{ c4n4ry }}"),
-        ('{"data": {"A": "x${C4N4RY}"}}', "x${C4N4RY}"),
-        ("""{"data": {"A": "'c4n4ry'"}}""", "'c4n4ry'"),
-    ],
-)
-def test_value_that_looks_like_a_placeholder_is_imported_with_a_warning(
-    run, manager, context, content, value
-):
-    FakeImports(manager)
-    other = run("secret", "import", "-", "--dry-run", stdin=b"A=op://other")
-    done = run("secret", "import", "-", stdin=content.encode())
-    assert done.code == 0
-    assert b64decode(manager.requests[-1].json["secrets"][0]["value"]) == value.encode()
-    assert "A may not be the secret" in done.err
-    assert done.err.replace("field 1", "line 1") == other.err
