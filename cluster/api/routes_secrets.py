@@ -26,6 +26,7 @@ from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.value_lines import Dropped
 from strongroom.cluster.store.records.services import FailureAction
 
 
@@ -93,13 +94,16 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         patience_s: float | None = None,
         on_failure: FailureActionName | None = None,
         already_set: bool = False,
+        dropped: Sequence[Dropped] = (),
     ) -> Result[api.SecretRotated]:
         terms = api.VersionTerms(
             overlap_s=overlap_s, expires_in_s=expires_in_s, expires_at=expires_at
         )
         action = FailureAction(on_failure) if on_failure else None
         change = PolicyChange(parallelism, delay_s, canary, monitor_s, patience_s, action)
-        return await secrets.rotate(context, name, body, terms, change, already_set=already_set)
+        return await secrets.rotate(
+            context, name, body, terms, change, already_set=already_set, dropped=dropped
+        )
 
     router.write(api.label_secret)(secrets.set_labels)
     router.write(api.remove_secret)(secrets.remove)
@@ -123,7 +127,15 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
             return earlier
         value, public_key = await scheduled.make(context.principal, body.generator, body.length)
         return await secrets.create(
-            context, name, body.labels, value, body.terms, public_key, confine=body.confine
+            context,
+            name,
+            body.labels,
+            value,
+            body.terms,
+            public_key,
+            generator=body.generator,
+            length=body.length,
+            confine=body.confine,
         )
 
     router.write(rotations.schedule_secret)(scheduled.set_schedule)

@@ -15,9 +15,7 @@ AFTER_A_DISASTER = {"backup_lost", "backup_restore"}
 REASONS = {
     "the command is not correct": (
         "has no label",
-        "--context is empty",
         "STRONGROOM_CONTEXT overrides",
-        "the value is blank",
         "changes no value, only how the next one is generated",
         "it runs on no node",
         "exists already, and may have another value|to store the file's values",
@@ -45,7 +43,6 @@ REASONS = {
         "rotations no longer call hook",
         "certificates that last less than ten minutes",
         "replace its copies and exported bundles|until you too have renewed",
-        "values that you imported are no longer recognised",
     ),
     "the command leaves a key, a value or a right that somebody must deal with": (
         "a backup is due",

@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import Final
 
 from strongroom.cluster.cli.backups.restore_report import advise_on_old_passwords
-from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, not_empty, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import cell, print_json, print_result, say, warn
@@ -24,8 +24,8 @@ DESCRIPTION: Final = (
     "Nodes report their files when they call a manager, also before they are admitted. A node "
     "retains a listed file until you replace the secret or discard the file. To store the value "
     "again, pipe `strongroom-agent export` on the node into `strongroom secret rotate "
-    "--already-set` or `secret create`. A second table shows what each node would newly get at "
-    "its admission. See docs/how-to/backup.md#restore."
+    "--raw --already-set` or `secret create --raw`. A second table shows what each node would "
+    "newly get at its admission. See docs/how-to/backup.md#restore."
 )
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome shown for a secret whose stored versions are older than those on the nodes."""
@@ -96,8 +96,8 @@ def add_arguments(parser: Parser) -> None:
     )
     parser.add_argument(
         "--node",
+        type=not_empty,
         metavar="NAME",
-        default="",
         help="with --discard or --discard-all: discard only on this node (default: all nodes)",
     )
     set_api_handler(parser, _run, admin_socket=True)
@@ -220,7 +220,7 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
 
 
 def _discard(args: Namespace, connection: Connection) -> None:
-    chosen = api.Discard(secrets=args.discard, all=args.discard_all, node=args.node)
+    chosen = api.Discard(secrets=args.discard, all=args.discard_all, node=args.node or "")
     result = connection.send(api.discard_lost_versions(body=chosen))
     if args.format == "json":
         print_json(result)

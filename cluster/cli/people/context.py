@@ -103,8 +103,9 @@ def _use(args: Namespace) -> None:
         files.remember(args.name, files.seen(args.name)._replace(revision=""))
     say(f"context {args.name} is in use")
     if (named := read_settings().context) not in {None, args.name}:
+        effect = f"still use context {named}" if named else "are refused while it is empty"
         warn(
-            f"STRONGROOM_CONTEXT overrides this, so commands here still use context {named}; run "
+            f"STRONGROOM_CONTEXT overrides this, so commands here {effect}; run "
             f"`export STRONGROOM_CONTEXT={args.name}`"
         )
 

@@ -6,12 +6,17 @@ defaults, and validates the spec and its references to secrets and configs.
 
 from argparse import ArgumentTypeError, BooleanOptionalAction, Namespace
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from strongroom.cluster.cli.delivery import update_flags
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.client.output import warn
-from strongroom.cluster.client.service_changes import find_removed, references_of
+from strongroom.cluster.client.service_changes import (
+    find_removed,
+    inherit_settings,
+    references_of,
+    target_of,
+)
 from strongroom.cluster.protocol.api import service_specs
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import strip_directory
@@ -98,8 +103,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         "--on-change-timeout",
         type=arguments.duration,
         metavar="TIME",
-        help="timeout for the on-change signal or command (default: 10s, also when an update "
-        "names a signal or command again)",
+        help="timeout for the on-change signal or command (default for the first one: 10s)",
     )
     update_flags.add_policy_flags(parser, "update-")
 
@@ -257,7 +261,10 @@ def _given(
 def _on_change(
     args: Namespace, present: service_specs.OnChange | None
 ) -> service_specs.OnChangeDraft | None:
-    timeout = service_specs.OnChangeDraft(timeout_s=args.on_change_timeout).without_nulls()
+    timeout_s = args.on_change_timeout
+    if timeout_s is None and present is not None:
+        timeout_s = present["timeout_s"]
+    timeout = service_specs.OnChangeDraft(timeout_s=timeout_s).without_nulls()
     if args.on_change_signal:
         return timeout.over(service_specs.OnChangeDraft(signal=args.on_change_signal))
     if args.on_change_command:
@@ -274,81 +281,61 @@ def _on_change(
 # References to secrets and configs. The flags of one kind do not affect references of the other.
 
 _REFERENCE_FIELDS: Final = (
-    "source", "target", "uid", "gid", "mode", "version", "on-lease-loss", "lease",
+    "source", "target", "uid", "gid", "mode", "version", "on-lease-loss", "lease", "previous",
 )  # fmt: skip
+_ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
+"""Docker's aliases for the fields of a reference."""
+
+
+def _parse_previous(text: str) -> bool:
+    if text not in {"true", "false"}:
+        raise ArgumentTypeError("takes previous, or previous=false")
+    return text == "true"
+
+
 _READ: Final[Mapping[str, Callable[[str], object]]] = {
     "target": strip_directory,
     "uid": arguments.user_id,
     "gid": arguments.user_id,
     "lease": arguments.duration,
-}
-_ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
-"""Docker's aliases for the fields of a reference."""
-_FILE_SETTINGS: Final = {
-    "uid": "uid={}",
-    "gid": "gid={}",
-    "mode": "mode={}",
-    "on_lease_loss": "on-lease-loss={}",
-    "lease_s": "lease={:.0f}s",
+    "previous": _parse_previous,
 }
 
 
 def reference(text: str) -> service_specs.ReferenceDraft:
     """Parse a `--secret` value: `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
 
-    The option `previous`, which takes no value, also mounts the secret's previous version.
+    The option `previous` also mounts the secret's previous version. Each setting takes the value
+    `default`. The result has only the named fields, so that an update can keep the others.
     """
-    return _reference_of(_parse_reference(text))
+    if "=" not in text and "," not in text:
+        return service_specs.ReferenceDraft(source=text)
+    fields: dict[str, Any] = {}
+    for part in text.split(","):
+        key, _, value = ("previous=true" if part == "previous" else part).partition("=")
+        key = _ALSO_CALLED.get(key, key)
+        field = "lease_s" if key == "lease" else key.replace("-", "_")
+        if key not in _REFERENCE_FIELDS or not value or field in fields:
+            raise ArgumentTypeError(
+                f"does not understand {key}: takes NAME, or source=NAME followed by any of "
+                f"{', '.join(_REFERENCE_FIELDS[1:-1])} and previous, each once; version and "
+                "previous are only for secrets; for several secrets or configs, repeat the flag"
+            )
+        if value == "default" and key not in {"source", "target"}:
+            fields[field] = getattr(service_specs.ReferenceDraft, field)
+        else:
+            fields[field] = _READ.get(key, str)(value)
+    if "source" not in fields:
+        raise ArgumentTypeError("has no source; write source=NAME,target=FILE")
+    return service_specs.ReferenceDraft(**fields)
 
 
 def config_reference(text: str) -> service_specs.ReferenceDraft:
     """Parse a `--config` value: `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
-    flags = _parse_reference(text)
-    if flags.version is not None or flags.previous:
+    draft = reference(text)
+    if draft.to_json().keys() & {"version", "previous"}:
         raise ArgumentTypeError("takes no version or previous: a config has only one version")
-    return service_specs.ReferenceDraft(source=flags.source, config=True).over(_reference_of(flags))
-
-
-def _reference_of(flags: Namespace) -> service_specs.ReferenceDraft:
-    return service_specs.ReferenceDraft(
-        source=flags.source,
-        target=flags.target,
-        uid=flags.uid,
-        gid=flags.gid,
-        mode=flags.mode,
-        version=flags.version,
-        on_lease_loss=flags.on_lease_loss,
-        lease_s=flags.lease,
-        previous=flags.previous,
-    ).without_nulls()
-
-
-def _parse_reference(text: str) -> Namespace:
-    """Parse a reference's options into a namespace, with None for each omitted option."""
-    fields = {"source": text} if "=" not in text and "," not in text else _split_reference(text)
-    return Namespace(
-        **{key.replace("-", "_"): fields.get(key) for key in (*_REFERENCE_FIELDS, "previous")}
-    )
-
-
-def _split_reference(text: str) -> Mapping[str, object]:
-    fields: dict[str, object] = {}
-    for part in text.split(","):
-        if part == "previous" and part not in fields:
-            fields[part] = True
-            continue
-        key, equals, value = part.partition("=")
-        key = _ALSO_CALLED.get(key, key)
-        if key not in _REFERENCE_FIELDS or not equals or not value or key in fields:
-            raise ArgumentTypeError(
-                f"does not understand {key}: takes NAME, or source=NAME followed by any of "
-                f"{', '.join(_REFERENCE_FIELDS[1:])} and previous, each once; version and previous "
-                "are only for secrets; for several secrets or configs, repeat the flag"
-            )
-        fields[key] = _READ.get(key, str)(value)
-    if "source" not in fields:
-        raise ArgumentTypeError("has no source; write source=NAME,target=FILE")
-    return fields
+    return service_specs.ReferenceDraft(source=draft.source, config=True).over(draft)
 
 
 def add_reference_flags(parser: arguments.Parser) -> None:
@@ -360,7 +347,7 @@ def add_reference_flags(parser: arguments.Parser) -> None:
         metavar="SECRET",
         help="give the service a secret as a file: its name, or a long form such as "
         "source=NAME,target=FILE, which also takes uid=N, gid=N, mode=0440, "
-        "version=primary|N, on-lease-loss=keep|wipe, lease=TIME and `previous`; "
+        "version=primary|N, on-lease-loss=keep|wipe, lease=TIME and `previous[=false]`; "
         "repeatable",
     )
     parser.add_argument(
@@ -376,11 +363,13 @@ def add_reference_flags(parser: arguments.Parser) -> None:
 def add_reference_changes(parser: arguments.Parser) -> None:
     """Add `--secret-add`, `--secret-rm`, `--config-add` and `--config-rm`."""
     for kind, read in (("secret", reference), ("config", config_reference)):
+        pin = ", except a pinned version" if kind == "secret" else ""
         parser.add_repeatable(
             f"--{kind}-add",
             type=read,
             metavar=kind.upper(),
-            help=f"add a {kind}, written as for --{kind}; replaces one with the same file name",
+            help=f"add a {kind}, written as for --{kind}; replaces one with the same file name, "
+            f"and keeps the settings that you do not name{pin}; reset one as in uid=default",
         )
         parser.add_repeatable(
             f"--{kind}-rm",
@@ -407,13 +396,19 @@ def _given_references(
 def changed_references(
     references: Sequence[service_specs.ReferenceDraft], args: Namespace
 ) -> list[service_specs.ReferenceDraft]:
-    """Return `references` with the `-add` and `-rm` flags for secrets and configs applied."""
+    """Return `references` with the `-add` and `-rm` flags for secrets and configs applied.
+
+    A file keeps its settings also if the same command removes its old secret, as Swarm's users do
+    to swap one.
+    """
+    secrets = [inherit_settings(added, references) for added in args.secret_add]
+    configs = [inherit_settings(added, references) for added in args.config_add]
     return [
         *_apply_reference_changes(
-            _of_kind(references, config=False), args.secret_add, args.secret_rm, "secret", args.name
+            _of_kind(references, config=False), secrets, args.secret_rm, "secret", args.name
         ),
         *_apply_reference_changes(
-            _of_kind(references, config=True), args.config_add, args.config_rm, "config", args.name
+            _of_kind(references, config=True), configs, args.config_rm, "config", args.name
         ),
     ]
 
@@ -431,7 +426,7 @@ def _apply_reference_changes(
     kind: str,
     service: str,
 ) -> list[service_specs.ReferenceDraft]:
-    by_target = {_target(draft): draft for draft in references}
+    by_target = {target_of(draft): draft for draft in references}
     for name in removed:
         gone = find_removed(references, name)
         if not gone:
@@ -439,31 +434,5 @@ def _apply_reference_changes(
             absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
             raise InvalidRequest(f"{absent}; see `strongroom service inspect {service}`")
         for found in gone:
-            by_target.pop(_target(found), None)
-    return [*({**by_target, **{_target(draft): draft for draft in added}}).values()]
-
-
-def warn_of_lost_settings(
-    spec: service_specs.ServiceSpec, changes: service_specs.ServiceDraft
-) -> None:
-    """Warn if an update would reset the owner, mode or lease of a service's file.
-
-    This happens, for example, when the user gives `--secret` again without repeating those options.
-    """
-    replacements = {_target(new): new.to_json() for new in changes.references}
-    for old in references_of(spec):
-        settings = old.without_defaults().to_json()
-        lost = [
-            spelling.format(settings[field])
-            for field, spelling in _FILE_SETTINGS.items()
-            if field in settings and field not in replacements.get(old.target, settings)
-        ]
-        if lost:
-            warn(
-                f"the file {old.target} loses {','.join(lost)}; to retain that, add it to the new "
-                "reference"
-            )
-
-
-def _target(draft: service_specs.ReferenceDraft) -> str:
-    return draft.target or draft.source
+            by_target.pop(target_of(found), None)
+    return [*({**by_target, **{target_of(draft): draft for draft in added}}).values()]

@@ -93,7 +93,7 @@ class Parser(argparse.ArgumentParser):
     def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
         """Add an argument as argparse does, but reject empty positional arguments by default."""
         if not words[0].startswith("-"):
-            how.setdefault("type", _not_empty)
+            how.setdefault("type", _positional)
         return super().add_argument(*words, **how)
 
     def add_subparsers(self, **how: Any) -> Any:  # noqa: ANN401  # argparse's options and class
@@ -199,7 +199,7 @@ def _is_flag(word: str) -> bool:
     return word.startswith("-") and word != "-"
 
 
-def _not_empty(text: str) -> str:
+def _positional(text: str) -> str:
     if not text:
         from strongroom.cluster.protocol.errors import InvalidName
 
@@ -551,6 +551,13 @@ def add_label_change(parser: Parser, noun: str) -> None:
         "--keep-services",
         help=f"let services keep the {noun} even if their deployers may no longer use it",
     )
+
+
+def not_empty(text: str) -> str:
+    """Parse a flag that narrows what a command does, so that an unset variable cannot widen it."""
+    if not text:
+        raise argparse.ArgumentTypeError("is empty; is a variable not set?")
+    return text
 
 
 def label(text: str) -> tuple[str, str]:

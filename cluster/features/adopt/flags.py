@@ -41,6 +41,7 @@ def add_adopt(verbs: arguments.Verbs) -> None:
     )
     verb.add_argument(
         "--node",
+        type=arguments.not_empty,
         metavar="NAME",
         help="this machine's name in Strongroom (default: its host name, or the only node)",
     )

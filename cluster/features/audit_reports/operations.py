@@ -125,6 +125,8 @@ class AuditFilter:
             text = getattr(self, name)
             if text and _TERM.fullmatch(text) is None:
                 raise InvalidRequest(f"{name} takes up to 200 letters, digits and . _ : / @ [ ] -")
+        if self.since is not None and self.until is not None and self.since > self.until:
+            raise InvalidRequest("since is later than until, so no entry can match; swap them")
 
     def matches(self, entry: AuditEntry, delivery: Delivery | None = None, node: str = "") -> bool:
         """Return whether an audit entry passes the filter.

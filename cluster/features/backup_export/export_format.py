@@ -40,6 +40,9 @@ class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
     value: bytes = b""
     """The secret's value. It is empty in the index file of an export to a directory."""
     confined_to: tuple[str, ...] = ()
+    generator: str = ""
+    """With `length`, what `secret rotate --generate` would generate without a schedule."""
+    length: int = 0
 
     def __repr__(self) -> str:
         return f"ExportedSecret(name={self.name!r})"

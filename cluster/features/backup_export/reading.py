@@ -15,7 +15,12 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.secrets import SecretRecord, SecretValueRecord, value_id
+from strongroom.cluster.store.records.secrets import (
+    Generation,
+    SecretRecord,
+    SecretValueRecord,
+    value_id,
+)
 
 
 class ChosenSecret(NamedTuple):
@@ -24,6 +29,8 @@ class ChosenSecret(NamedTuple):
     name: str
     labels: dict[str, str]
     confined_to: tuple[str, ...]
+    generator: str
+    length: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +59,10 @@ class SecretExport:
             if isinstance(secret, SecretRecord) and (not wanted or secret.name.lower() in wanted):
                 record_id = value_id(SecretId(secret.id), _choose_version(secret, version))
                 key = backup.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
-                chosen[key] = ChosenSecret(secret.name, secret.labels, secret.confined_to)
+                made = secret.generated_as or Generation("")
+                chosen[key] = ChosenSecret(
+                    secret.name, secret.labels, secret.confined_to, made.generator, made.length
+                )
         found = {secret.name.lower() for secret in chosen.values()}
         if missing := [name for name in names if name.lower() not in found]:
             raise NotFound(

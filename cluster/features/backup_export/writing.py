@@ -14,6 +14,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.backup.keys import OpeningKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.cli.backups.backup_input import backup_files, check_standard_input
@@ -57,7 +59,12 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
             export = SecretExport.choose(backup, names, args.version)
         secrets = (
             export_format.ExportedSecret(
-                secret.name, secret.labels, value.reveal(), secret.confined_to
+                secret.name,
+                secret.labels,
+                value.reveal(),
+                secret.confined_to,
+                secret.generator,
+                secret.length,
             )
             for secret, value in export.read_values()
         )
@@ -153,9 +160,7 @@ def _write_files(directory: int, secrets: Iterable[export_format.ExportedSecret]
     def write_values() -> Iterator[export_format.ExportedSecret]:
         for secret in secrets:
             _write_file(directory, check_name(secret.name), (secret.value,))
-            yield export_format.ExportedSecret(
-                secret.name, secret.labels, confined_to=secret.confined_to
-            )
+            yield msgspec.structs.replace(secret, value=b"")
 
     _write_file(directory, export_format.INDEX, export_format.encode_batches(write_values()))
 

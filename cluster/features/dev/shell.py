@@ -21,7 +21,8 @@ PROMPT: Final = "(strongroom dev) "
 _DOCKER_VARIABLES: Final = ("DOCKER_HOST", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
 
 _POSIX: Final = """\
-export {variables}
+export {variable}={directory}
+unset STRONGROOM_CONTEXT
 export PATH={programs}:"$PATH"
 if [ -n "${{DOCKER_CERT_PATH-}}" ] && [ -f "$DOCKER_CERT_PATH/env.sh" ]; then unset {docker}; fi
 unalias {commands} 2>/dev/null
@@ -65,7 +66,8 @@ if [[ -r {completion}/_strongroom ]]; then
 fi
 """
 _FISH: Final = """\
-{variables}
+set -gx {variable} {directory}
+set -e STRONGROOM_CONTEXT
 set -gx PATH {programs} $PATH
 if test -n "$DOCKER_CERT_PATH" -a -f "$DOCKER_CERT_PATH/env.sh"; set -e {docker}; end
 functions -e {commands}
@@ -98,7 +100,8 @@ def link_programs(directory: Path) -> None:
 
 def build_environment(directory: Path) -> dict[str, str]:
     """Return a copy of the environment in which commands use the dev cluster in `directory`."""
-    environment = dict(os.environ) | _get_variables(directory)
+    environment = {**os.environ, dev_paths.VARIABLE: str(directory)}
+    environment.pop("STRONGROOM_CONTEXT", None)  # the user's choice names a real cluster
     environment.pop(dev_paths.SERVICE_VARIABLE, None)
     path = environment.get("PATH") or os.defpath
     environment["PATH"] = f"{directory / dev_paths.PROGRAMS}:{path}"
@@ -110,11 +113,6 @@ def build_environment(directory: Path) -> dict[str, str]:
     return environment
 
 
-def _get_variables(directory: Path) -> dict[str, str]:
-    # The user's choice of a context names a real cluster.
-    return {dev_paths.VARIABLE: str(directory), "STRONGROOM_CONTEXT": ""}
-
-
 def prepare_shell(
     directory: Path, environment: Mapping[str, str]
 ) -> tuple[list[str], dict[str, str]]:
@@ -122,15 +120,16 @@ def prepare_shell(
     shell = _find_shell(environment)
     start_files = directory / "shell"
     start_files.mkdir(mode=0o700)
-    variables = {name: shlex.quote(value) for name, value in _get_variables(directory).items()}
     fields = {
+        "variable": dev_paths.VARIABLE,
+        "directory": shlex.quote(str(directory)),
         "programs": shlex.quote(str(directory / dev_paths.PROGRAMS)),
         "commands": " ".join(COMMANDS),
         "docker": " ".join(_DOCKER_VARIABLES),
         "completion": shlex.quote(str(files("strongroom") / "completion")),
         "prompt": shlex.quote(PROMPT),
     }
-    posix = _POSIX.format(variables=" ".join(map("=".join, variables.items())), **fields)
+    posix = _POSIX.format(**fields)
     match Path(shell).name:
         case "bash":
             rcfile = _write(start_files / "bashrc", _BASH.format(posix=posix, **fields))
@@ -144,9 +143,7 @@ def prepare_shell(
             _write(start_files / ".zshrc", _ZSHRC.format(posix=posix, **fields))
             return [shell], {**environment, "ZDOTDIR": str(start_files)}
         case "fish":
-            lines = "\n".join(f"set -gx {name} {value}" for name, value in variables.items())
-            commands = _FISH.format(variables=lines, **fields)
-            return [shell, "--init-command", commands], dict(environment)
+            return [shell, "--init-command", _FISH.format(**fields)], dict(environment)
         case _:
             own = shlex.quote(environment.get("ENV", ""))
             file = _write(start_files / "env", f"if [ -f {own} ]; then . {own}; fi\n{posix}")

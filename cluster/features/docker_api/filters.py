@@ -43,6 +43,8 @@ class Filters:
         unknown = sent.keys() - set(known)
         if unknown:
             raise InvalidRequest(f"invalid filter {min(unknown)[:40]!r}")
+        if empty := [key for key, values in sent.items() if "" in values]:
+            raise InvalidRequest(f"the filter {empty[0]} is empty; is a variable not set?")
         for key in sent.keys() & _CHOICES.keys():
             if not set(sent[key]) <= set(_CHOICES[key]):
                 raise InvalidRequest(f"the filter {key} takes {' or '.join(_CHOICES[key])}")
@@ -76,7 +78,7 @@ class Filters:
         as the start of an id. If the client did not send this filter, all ids are returned.
         """
         wanted = self.of(key)
-        prefixes = tuple(set(wanted) - set(names.values()) - {""})
+        prefixes = tuple(set(wanted) - set(names.values()))
         return {
             object_id
             for object_id, name in names.items()

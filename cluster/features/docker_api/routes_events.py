@@ -48,13 +48,16 @@ def add_events(
         principal = await edge.principal(request)
         caller = caller_of(request.scope)
         wanted = Filters(filters, ("type", "event", "scope", *_OBJECTS))
+        first_s, last_s = _seconds(since), _seconds(until)
+        if first_s is not None and last_s is not None and first_s > last_s:
+            raise InvalidRequest("since is later than until; swap them")
         reading = _Reading(
             events,
             lambda: principal_of(caller, edge.store.view),
             EventFilter.of(wanted.of("type"), wanted.of("event"), ()),
             wanted,
-            _seconds(since),
-            _seconds(until),
+            first_s,
+            last_s,
             clock,
         )
         busy = "too many event streams are open; close one first"

@@ -13,7 +13,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, not_empty, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.client.output import cell, is_for_people, say, warn
@@ -36,6 +36,7 @@ def add_commands(parser: Parser) -> None:
     parser.add_switch("-f", "--follow", help="keep running and print new events")
     parser.add_argument(
         "--since",
+        type=not_empty,
         metavar="REVISION",
         help="only events after this revision (default: all retained events; with --follow, only "
         "new events)",

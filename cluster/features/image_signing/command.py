@@ -5,7 +5,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from strongroom.cluster.cli.delivery import signing_preview
-from strongroom.cluster.cli.shared.arguments import Parser, Verbs, add_consent, set_api_handler
+from strongroom.cluster.cli.shared.arguments import (
+    Parser,
+    Verbs,
+    add_consent,
+    not_empty,
+    set_api_handler,
+)
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_rows
 from strongroom.cluster.client.output import (
@@ -83,7 +89,9 @@ def add_commands(parser: Parser) -> None:
     ls.add_argument(
         "image", metavar="IMAGE", nargs="?", help=f"only signatures of this image: {_IMAGE_HELP}"
     )
-    ls.add_argument("--signer", metavar="NAME", help="only the signatures of this operator")
+    ls.add_argument(
+        "--signer", type=not_empty, metavar="NAME", help="only the signatures of this operator"
+    )
     ls.add_switch("--withdrawn", help="also list withdrawn signatures")
 
     check = verbs.add_parser(
@@ -110,9 +118,15 @@ def add_commands(parser: Parser) -> None:
         "command names them, or says that it cannot tell.",
     )
     withdraw.add_argument("image", metavar="IMAGE", nargs="?", help=_IMAGE_HELP)
-    withdraw.add_repeatable("--id", help="a signature's id from `image ls`; repeatable")
-    withdraw.add_argument("--signer", metavar="NAME", help="only signatures by this operator")
-    withdraw.add_argument("--key", metavar="FINGERPRINT", help="only signatures made with this key")
+    withdraw.add_repeatable(
+        "--id", type=not_empty, help="a signature's id from `image ls`; repeatable"
+    )
+    withdraw.add_argument(
+        "--signer", type=not_empty, metavar="NAME", help="only signatures by this operator"
+    )
+    withdraw.add_argument(
+        "--key", type=not_empty, metavar="FINGERPRINT", help="only signatures made with this key"
+    )
     add_consent(withdraw, "the withdrawal")
 
     policies = verbs.add_parser(
@@ -226,9 +240,6 @@ def _check(args: Namespace) -> int:
 
 
 def _withdraw(args: Namespace) -> int:
-    if "" in {args.signer, args.key, *args.id}:
-        # An empty filter would select more signatures than were meant.
-        return complain("a flag's value is empty; is a variable not set?", ExitCode.USAGE)
     digests = _find_digests([args.image]) if args.image else []
     if not (digests or args.id or args.signer or args.key):
         return complain("give an image, --id, --signer or --key", ExitCode.USAGE)

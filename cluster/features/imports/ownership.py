@@ -7,6 +7,7 @@ Each function returns the reason for refusing the change, or "" if it has no obj
 from collections.abc import Iterable, Mapping
 
 from strongroom.cluster.client.output import cell
+from strongroom.cluster.client.service_changes import target_of
 from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDraft, ServiceSpec
 
 
@@ -45,7 +46,7 @@ def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDra
     new = [reference for reference in wanted if _wanted_content(reference) not in present]
     if not commands or not new:
         return ""
-    flags = " ".join(dict.fromkeys(map(_flag_for, new)))
+    flags = " ".join(dict.fromkeys(_flag_for(reference, spec) for reference in new))
     return (
         f"service {name} has a {' and '.join(commands)} command, which would read the new files; "
         f"check it with `strongroom service inspect {name}`, and if you trust it, run `strongroom "
@@ -66,9 +67,15 @@ def _wanted_content(reference: ReferenceDraft) -> tuple[object, ...]:
     return reference.config, reference.source, str(reference.version), reference.previous
 
 
-def _flag_for(reference: ReferenceDraft) -> str:
+def _flag_for(reference: ReferenceDraft, spec: ServiceSpec) -> str:
     fields = [f"target={reference.target}"] if reference.target else []
     fields += [f"version={reference.version}"] if reference.version != "primary" else []
-    fields += ["previous"] if reference.previous else []
+    if reference.previous:
+        fields.append("previous")
+    elif not reference.config and any(
+        file["target"] == target_of(reference) and file.get("previous")
+        for file in spec["references"]
+    ):
+        fields.append("previous=false")
     text = ",".join((f"source={reference.source}", *fields)) if fields else reference.source
     return f"--{'config' if reference.config else 'secret'}-add {text}"

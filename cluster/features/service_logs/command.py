@@ -13,7 +13,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from strongroom.cluster.cli.shared.arguments import Verbs, count, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Verbs, count, not_empty, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol import errors
@@ -48,7 +48,9 @@ def add_verbs(verbs: Verbs) -> None:
         help=f"number of past lines from each node, at most {MAX_LINES} (default: {TAIL})",
     )
     verb.add_switch("-t", "--timestamps", help="show each line's time, by the node's clock")
-    verb.add_repeatable("--node", metavar="NAME", help="only lines from this node; repeatable")
+    verb.add_repeatable(
+        "--node", type=not_empty, metavar="NAME", help="only lines from this node; repeatable"
+    )
     set_api_handler(verb, _logs)
 
 

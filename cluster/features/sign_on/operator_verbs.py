@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.people.operator import add_context_name
-from strongroom.cluster.cli.shared.arguments import Verbs, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Verbs, not_empty, set_api_handler
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.output import print_result, say
@@ -29,7 +29,7 @@ def add_verbs(verbs: Verbs) -> None:
     )
     admit.add_argument(
         "--subject",
-        default="",
+        type=not_empty,
         help="hand the operator over to the person with this subject, which a refused login prints",
     )
     admit.add_argument("names", metavar="NAME", nargs="+", help="one or more operator names")
@@ -76,7 +76,7 @@ def _admit(args: Namespace) -> int:
     connection = connect(args)
 
     def admit(name: str) -> None:
-        response = connection.send(admit_operator(name, subject=args.subject))
+        response = connection.send(admit_operator(name, subject=args.subject or ""))
         whom = response.get("handed_to")
         outcome = f"passes to {whom}" if whom else "may sign on again"
         print_result(args, response, f"operator {name} {outcome}", name=response.get("name"))

@@ -31,6 +31,7 @@ class RotationDraft(Body):
     """
 
     generator: str = ""
+    """If empty, that of the secret's schedule, or else its `generated_as`."""
     length: int = 0
     overlap_s: float | None = None
     """How long the previous version stays valid.

@@ -210,6 +210,10 @@ class Shell:
         """`export NAME=VALUE` sets an environment variable until the next `su`."""
         self._user.env.update([setting.split("=", 1)])
 
+    def do_unset(self, name: str) -> None:
+        """`unset NAME` removes a variable that `export` has set."""
+        del self._user.env[name]
+
     def do_printf(self, text: str) -> str:
         """`printf TEXT` prints ASCII text, in which backslash escapes are interpreted."""
         data = text.encode("ascii").decode("unicode_escape").encode("latin-1")

@@ -98,6 +98,28 @@ def test_web_form_does_not_overwrite_changes_made_after_the_form_was_opened(
     assert cluster.agents[0].read("web", "a") == b"third"
 
 
+def test_replaced_file_keeps_its_settings_except_the_pin(cluster, admin: FormClient) -> None:
+    shell = CommandLine(cluster.base / "shell")
+    for name in ("old", "new"):
+        shell.ok("secret", "create", name, "--generate", "hex", "--length", "40")
+    shell.ok("service", "create", "swap", "--secret", "source=old,mode=0400,version=1")
+    (before,) = shell.json("service", "inspect", "swap")["spec"]["references"]
+    fields = {"service": "swap", "secret": "new", "target": "old", "replace": "swap/old"}
+    form = admin.form("/edit/attach?service=swap&secret=old")
+    assert "attached" in admin.submit("/edit/attach", form | fields)
+    after = shell.json("service", "inspect", "swap")["spec"]["references"]
+    assert after == [{**before, "source": "new", "version": "primary"}]
+
+
+def test_form_generates_the_remembered_kind_of_value(cluster, admin: FormClient) -> None:
+    made = {"name": "made", "source": "generated", "kind": "hex", "length": "40"}
+    assert "created" in admin.submit("/edit/new-secret", admin.form("/edit/new-secret") | made)
+    form = admin.form("/edit/rotate?secret=made") | {"source": "generated", "kind": "schedule"}
+    assert "Rotation of secret made" in admin.submit("/edit/rotate", form)
+    cluster.ok("GET", "/v1/secrets/made/rotation?wait=10")
+    assert [one["size"] for one in cluster.ok("GET", "/v1/secrets/made")["versions"]] == [40, 40]
+
+
 def test_manager_errors_are_shown_beside_their_form_fields(admin: FormClient) -> None:
     for name, text in {"constraints": "zone=a", "replicas": "999999", "secret": "absent"}.items():
         fields = admin.form("/edit/new-service") | {"name": "new", name: text}

@@ -1,7 +1,6 @@
 """Flags and commands that Docker Swarm users know deliver the expected files."""
 
 import re
-import stat
 
 import pytest
 
@@ -40,22 +39,6 @@ def test_secret_target_path_must_be_directly_inside_the_run_secrets_directory(cl
         admin.run_failing(1, f"service update web --secret-add source=db,target={target}")
         assert "subpath" in admin.message
     assert read_files(cluster, "web") == {"db": b"one"}
-
-
-def test_service_update_warns_if_swapping_a_secret_drops_options_such_as_the_file_mode(
-    cluster, admin
-):
-    admin.run_ok("secret create next", b"two")
-    admin.run_ok("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
-    (before,) = admin.inspect("service", "web")["spec"]["references"]
-    swap = "service update web --secret-add source=next,target=db"
-    admin.run_ok(f"{swap} --secret-rm db")
-    admin.run_ok(f"{swap}," + admin.extract_from_message(r"the file db loses (\S+);"))
-    assert admin.inspect("service", "web")["spec"]["references"] == [{**before, "source": "next"}]
-    assert stat.S_IMODE((cluster.agents[0].mount("web") / "db").stat().st_mode) == 0o400
-    for intended in ("--label-add a=b", "--secret-rm next"):
-        admin.run_ok(f"service update web {intended}")
-        assert "loses" not in admin.message
 
 
 def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin, tmp_path):

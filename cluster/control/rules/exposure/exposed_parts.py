@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.entry_parts import is_part_of
 from strongroom.cluster.protocol.ids import qualify_target
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord
-from strongroom.cluster.store.records.services import LeaseLoss, SecretReference, ServiceRecord
+from strongroom.cluster.store.records.services import SecretReference, ServiceRecord
 from strongroom.cluster.store.view import View
 
 _MANUAL: Final = "docs/design/import.md#exposed-parts"
@@ -131,16 +131,6 @@ def _list_replacement_fixes(entries: list[ImportedEntry]) -> list[Fix]:
 
 def _replace_template(entry: ImportedEntry, config: str) -> Fix:
     old = entry.template
-    settings = {
-        "source": config,
-        "target": old.target,
-        "uid": old.uid,
-        "gid": old.gid,
-        "mode": f"{old.mode:04o}",
-        "on-lease-loss": None if old.on_lease_loss is LeaseLoss.KEEP else old.on_lease_loss.value,
-        "lease": None if old.lease_s is None else f"{old.lease_s:.0f}s",
-    }
-    added = ",".join(f"{key}={value}" for key, value in settings.items() if value is not None)
     files = [(file.source, file.target) for file in entry.service.spec.references]
     parts = [qualify_target(part.target, files) for part in entry.parts]
     return fix(
@@ -152,6 +142,6 @@ def _replace_template(entry: ImportedEntry, config: str) -> Fix:
             "--config-rm",
             qualify_target(old.target, files),
         ),
-        *("--config-add", added),
+        *("--config-add", f"source={config},target={old.target}"),
         *(word for part in parts for word in ("--secret-rm", part)),
     )

@@ -108,7 +108,18 @@ def test_wrong_usage_exits_2_before_anything_is_sent(
         (["--secret", "new"], {"references": [{"source": "new"}]}),
         (
             ["--secret-add", "source=new,target=db"],
-            {"references": [{"source": "new", "target": "db"}, SPEC["references"][1]]},
+            {
+                "references": [
+                    {
+                        **SPEC["references"][0],
+                        "source": "new",
+                        "config": False,
+                        "previous": False,
+                        "lease_s": None,
+                    },
+                    SPEC["references"][1],
+                ]
+            },
         ),
         (["--secret-rm", "key"], {"references": SPEC["references"][:1]}),
         (["--secret-rm", "key.pem"], {"references": SPEC["references"][:1]}),
@@ -127,7 +138,10 @@ def test_wrong_usage_exits_2_before_anything_is_sent(
         (["--label-add", "a=b", "--label-rm", "team"], {"labels": {"a": "b"}}),
         (["--label-add", "team=blue", "--label-rm", "team"], {"labels": {"team": "blue"}}),
         (["--on-change-rm"], {"on_change": None}),
-        (["--on-change-signal", "USR1"], {"on_change": {"signal": "USR1"}}),
+        (
+            ["--on-change-signal", "USR1"],
+            {"on_change": {"signal": "USR1", "timeout_s": SPEC["on_change"]["timeout_s"]}},
+        ),
         (["--on-change-timeout", "3s"], {"on_change": {**SPEC["on_change"], "timeout_s": 3.0}}),
     ],
 )

@@ -147,6 +147,16 @@ async def test_rotation_request_is_queued_if_an_earlier_rotation_is_already_bein
     assert rotating.secret.primary.number == 3
 
 
+async def test_only_an_operators_request_generates_from_the_remembered_kind(rotating: RotationLab):
+    await rotating.control.create_secret("other")
+    draft = RotationDraft(generator="hex")
+    await rotating.scheduled.start(rotating.control.context(), "other", draft)
+    await rotating.carry_out()
+    with pytest.raises(InvalidRequest):  # as after an eviction or a restore
+        await rotating.scheduled.start(rotating.control.context(), "other")
+    await rotating.scheduled.start(rotating.control.context(), "other", RotationDraft())
+
+
 async def test_rotation_request_must_specify_a_value_generator_if_the_secret_has_no_schedule(
     rotating: RotationLab,
 ):

@@ -61,8 +61,10 @@ def test_dev_shell_reads_the_users_rc_files_and_still_uses_the_dev_cluster(shell
         command, environment = prepare_shell(directory, user.environment | own)
         terminal = Terminal(user, *command, env=environment)
         terminal.read_until(f"{PROMPT}own>")
-        terminal.type('strongroom --version; echo "$OWN <$STRONGROOM_CONTEXT> $STRONGROOM_DEV."\n')
-        assert VERSION in terminal.read_until(f"read <> {directory}.")
+        terminal.type(
+            'strongroom --version; printenv STRONGROOM_CONTEXT || echo "$OWN $STRONGROOM_DEV."\n'
+        )
+        assert VERSION in terminal.read_until(f"read {directory}.")
         assert PROMPT not in terminal.read_until(f"{PROMPT}own>")
         if shell != "sh":
             terminal.type("strongroom --vers\t\n")
@@ -78,7 +80,6 @@ def test_dev_shell_ignores_the_users_saved_cluster_contexts(tmp_path, monkeypatc
         read_settings(inside)
     (tmp_path / "dev" / dev_paths.CONTEXTS).mkdir(parents=True)
     assert read_settings(inside).directory.is_relative_to(tmp_path / "dev")
-    assert read_settings(inside | {"STRONGROOM_CONTEXT": ""}).context is None
     monkeypatch.setattr(context_files, "_read_dev_settings", lambda _: read_settings(own))
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
 

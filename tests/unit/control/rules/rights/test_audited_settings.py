@@ -74,7 +74,7 @@ EXCLUDED_FIELDS = {
         "RotationSchedule": "next_at",
         "SecretRecord": "next_number other_passwords keep_is_default",
         "SecretVersion": "warned left_turn taken_back has_failed leaked leaked_digest "
-        "outlasted_turn",
+        "generated_as outlasted_turn",
         "ServiceRecord": "spec_number previous_result kept_spec_number is_restored",
         "ServiceSpec": "own_ids",
     },
