@@ -41,8 +41,10 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 - Request bodies are JSON; unknown fields are refused. A secret's value and a config's content are
   sent as the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
   Certificates and signing requests are DER in base64.
-- Unknown query parameters are ignored. But a write that takes `confine` or `canary` is refused if
-  an unknown one resembles that name, such as `confined` or `canry`.
+- A write with a query parameter that its operation does not take gets 400, and changes nothing. A
+  read ignores unknown parameters.
+- An empty query parameter is refused, except the cursors `after` and `nodes_after`, and so is a
+  `since` that is later than `until`.
 - `Strongroom-Managers` in a response to an operator has the API addresses of the active managers,
   separated by commas. After a 503, send the request to another one, with the same request id.
 - Responses may gain fields in later releases, and must not be cached. No response has a secret's
@@ -62,7 +64,8 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 - Lists are ordered by name. `limit=1..1000` requests a page, which may be shorter; `next` in the
   response is the `after` of the following page, or null. Filters apply first, and an object that
   exists throughout is listed once. Without `limit`, a [long list](limits.md#lists) is refused.
-- `wait=SECONDS`, at most 30, delays the response until the change in question is complete.
+- Where an operation takes `wait=SECONDS`, at most 30, it delays the response until the change in
+  question is complete.
 - Health checks may send HEAD to `/healthz` and `/readyz`, and to the metrics listener's `/metrics`.
 
 Deployers can see and change only objects that have all of their labels. An operation that takes a
@@ -74,7 +77,8 @@ Nodes also open their sessions here, on the WebSocket `/v1/session`."""
 _DOCKER_NOTE = """\
 Port 7443 also serves these paths, and the same below a version, as in `/v1.41/secrets`. Other paths
 below a version respond with 501, or 404 to an inspection. Their fields are Docker's, and
-are listed in openapi.json."""
+are listed in openapi.json. As in Docker, the case of their names is ignored. Any other field must
+be empty."""
 
 _METRICS_NOTE = """\
 The metrics listener, on loopback only, serves `/healthz`, `/readyz` and `/metrics` without a

@@ -12,7 +12,6 @@ from types import UnionType
 from typing import (
     Annotated,
     Any,
-    ClassVar,
     Final,
     TypeVar,
     Union,
@@ -48,13 +47,12 @@ def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
     user to the API reference. Pass `reference` to name another document instead.
     """
     try:
-        decoded = msgspec.json.decode(content, type=validated_type(declared))
+        body: T = _to_bodies(msgspec.json.decode(content, type=validated_type(declared)))
     except msgspec.ValidationError as error:
         reference = reference or f"{declared.__name__} under `Bodies` in docs/reference/api.md"
         raise InvalidRequest(f"the body {_describe_error(str(error))}; see {reference}") from None
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         raise InvalidRequest("the body is not JSON") from None
-    body: T = _to_bodies(decoded)
     return body
 
 
@@ -65,8 +63,7 @@ def convert_body(content: object, declared: type[T], reference: str = "") -> T:
 
 def body_fields(body: type) -> dict[str, Any]:
     """Map each field name of a `Body` subclass to its type, including inherited fields."""
-    hints = get_type_hints(body, include_extras=True).items()
-    return {name: hint for name, hint in hints if get_origin(hint) is not ClassVar}
+    return get_type_hints(body, include_extras=True)
 
 
 def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
@@ -103,7 +100,7 @@ def _struct_of(body: Any) -> type[msgspec.Struct]:  # noqa: ANN401  # a subclass
         namespace={"body_class": body},
         rename=lambda name: name.rstrip("_"),
         kw_only=True,
-        forbid_unknown_fields=not body.ignores_unknown_fields,
+        forbid_unknown_fields=True,
     )
 
 

@@ -209,7 +209,7 @@ class _Schemas:
             for name, hint in hints.items()
         }
         schema["required"] = [name.rstrip("_") for name in hints if not hasattr(declared, name)]
-        return {**schema, "additionalProperties": declared.ignores_unknown_fields}
+        return {**schema, "additionalProperties": False}
 
 
 def _with_limits(schema: Schema, limits: Mapping[str, object]) -> Schema:

@@ -32,7 +32,7 @@ def add_secrets(router: DockerRouter, edge: Edge, secrets: Secrets) -> None:
     async def create_secret(
         context: RequestContext, *, body: api.DockerContentDraft
     ) -> api.DockerId:
-        if _name_in(body.Driver):
+        if body.Driver is not None and body.Driver.Name:
             raise InvalidRequest("values are stored here; there are no secret drivers")
         if _is_template(body):
             raise InvalidRequest("a secret is no template; a config is, and can insert secrets")
@@ -148,16 +148,7 @@ def _is_template(body: api.DockerContentDraft) -> bool:
 
     Raises InvalidRequest for any template driver but `golang`.
     """
-    name = _name_in(body.Templating)
+    name = "" if body.Templating is None else body.Templating.Name
     if name not in {"", "golang"}:
         raise InvalidRequest("the template driver is `golang`; there is no other")
     return bool(name)
-
-
-def _name_in(driver: Mapping[str, object] | None) -> object:
-    """Return the `Name` field of a Docker driver object, or "" if the field is missing.
-
-    As in the Docker Engine, the field name is case-insensitive, because clients spell it
-    differently.
-    """
-    return next((value for key, value in (driver or {}).items() if key.lower() == "name"), "")

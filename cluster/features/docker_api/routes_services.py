@@ -53,7 +53,9 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
         body: api.DockerServiceUpdate,
         version: int = 0,
         rollback: str = "",
+        registryAuthFrom: str = "",  # noqa: N803  # Docker's spelling
     ) -> api.DockerWarnings:
+        del registryAuthFrom
         name = lookup.name_of(context.principal, view.services, name)
         if rollback not in {"", "none", "previous"}:
             raise InvalidRequest("`rollback` takes previous or none")

@@ -9,9 +9,10 @@ A value in an unsupported Docker field is refused, because it would have no effe
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, get_args
+from typing import Final
 
-from strongroom.cluster.api.bodies import body_fields, convert_body
+from strongroom.cluster.api.bodies import convert_body
+from strongroom.cluster.features.docker_api.fields import select_known_fields
 from strongroom.cluster.protocol.api import docker as api
 from strongroom.cluster.protocol.api.declaration import Body
 from strongroom.cluster.protocol.api.service_specs import Reference, ServiceDraft, ServiceSpec
@@ -193,7 +194,7 @@ def changed_spec(
     invalid secret or config entry.
     """
     reference = "ServiceSpec in the reference of Docker's API"
-    sent = convert_body(_known_fields(vars(body), _Spec, ""), _Spec, reference)
+    sent = convert_body(select_known_fields(vars(body), _Spec, _refusal), _Spec, reference)
     container, placement = sent.TaskTemplate.ContainerSpec, sent.TaskTemplate.Placement
     if container.User not in {"", _user(present)}:
         raise _refusal("TaskTemplate.ContainerSpec.", "User")
@@ -219,51 +220,6 @@ def changed_spec(
 
 def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object, ...]]:
     return {(file["target"], file["source"], file["config"]) for file in references}
-
-
-def _known_fields(sent: object, hint: object, path: str) -> object:
-    """Return the JSON value `sent` with only the fields that the type `hint` declares.
-
-    An undeclared field raises InvalidRequest, unless it is empty. `path` is the location of `sent`
-    in the request, for the error message.
-
-    As in the Docker Engine, field names are case-insensitive. The result uses the declared
-    spelling.
-    """
-    bodies: list[Any] = [
-        candidate
-        for candidate in (hint, *get_args(hint))
-        if Body in getattr(candidate, "__mro__", ())
-    ]
-    if bodies and isinstance(sent, list):
-        return [
-            _known_fields(item, bodies[0], path) if isinstance(item, dict) else None
-            for item in sent
-        ]
-    if not bodies or not isinstance(sent, dict):
-        return sent
-    fields = body_fields(bodies[0])
-    names = {name.lower(): name for name in fields}
-    known = {}
-    for key, value in sent.items():
-        name = names.get(key.lower())
-        if name is not None and value is not None:
-            known[name] = _known_fields(value, fields[name], f"{path}{name}.")
-        elif not _is_empty(value) or (path == "Mode." and value is not None):
-            raise _refusal(path, key)
-    return known
-
-
-def _is_empty(value: object) -> bool:
-    """Return whether `value` has only zero values, which Go clients send for unset fields."""
-    left = [value]
-    while left:
-        item = left.pop()
-        if isinstance(item, dict):
-            left.extend(item.values())
-        elif item:
-            return False
-    return True
 
 
 def _refusal(path: str, field: str) -> InvalidRequest:

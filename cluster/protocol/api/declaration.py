@@ -8,6 +8,7 @@ reference is generated from it too. A declaration is a function with a signature
         '''Change a team.'''
 
 - Positional parameters fill in the URL path. Keyword parameters, except `body`, form the query.
+  A write refuses any other query parameter, so one that clients still send must stay declared.
 - `body` is a `Body` for JSON, `SecretBytes` for a secret value, or `bytes` for a file.
 - The result is a `TypedDict` for JSON, `Iterator[TypedDict]` for JSON lines, or `bytes` for a file.
 
@@ -24,7 +25,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import (
     Any,
-    ClassVar,
     Final,
     Generic,
     Literal,
@@ -81,8 +81,6 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
     Only the fields that were passed are sent, because a manager refuses fields that it does not
     know. A trailing underscore, as in `global_`, is not part of the name in JSON.
     """
-
-    ignores_unknown_fields: ClassVar[bool] = False
 
     def __init__(self, **fields: object) -> None:
         vars(self).update(fields)
@@ -260,6 +258,7 @@ class Operation(Generic[P, R_co]):
         """The types of the parameters in the path and in the query."""
         self.response: Any = self.types.pop("return")
         self.body: Any = self.types.pop("body", None)
+        self.query_parameters = [name for name in self.types if name not in self.path_parameters]
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R_co]:
         """Build an `ApiRequest` for this operation from the arguments.

@@ -2,6 +2,8 @@
 
 Each path is also served with a version prefix, as in `/v1.41/secrets`. An unsupported path with a
 version prefix returns status 501 and an explanation.
+
+In a request's body, the case of a field's name is ignored, and an unknown field must be empty.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,22 +12,24 @@ from typing import NotRequired, TypedDict
 from strongroom.cluster.protocol.api.declaration import JSON_TYPE, Body, operation
 
 
-class DockerContentDraft(Body):
-    """A request to create or update a secret or config. Unknown fields are ignored."""
+class DockerDriver(Body):
+    """The choice of a driver for secrets or for templates."""
 
-    ignores_unknown_fields = True
+    Name: str = ""
+
+
+class DockerContentDraft(Body):
+    """A request to create or update a secret or config."""
 
     Name: str = ""
     Labels: Mapping[str, str] | None = None
     Data: bytes | None = None
-    Driver: Mapping[str, object] | None = None
-    Templating: Mapping[str, object] | None = None
+    Driver: DockerDriver | None = None
+    Templating: DockerDriver | None = None
 
 
 class DockerNodeUpdate(Body):
-    """A request to update a node. As in Docker, unknown fields are ignored."""
-
-    ignores_unknown_fields = True
+    """A request to update a node."""
 
     Labels: Mapping[str, str] | None = None
     Role: str = "worker"
@@ -469,13 +473,18 @@ def docker_inspect_service(name: str) -> DockerService:
 
 @operation("POST", "/services/{name}/update")
 def docker_update_service(
-    name: str, *, body: DockerServiceUpdate, version: int = 0, rollback: str = ""
+    name: str,
+    *,
+    body: DockerServiceUpdate,
+    version: int = 0,
+    rollback: str = "",
+    registryAuthFrom: str = "",  # noqa: N803  # Docker's spelling
 ) -> DockerWarnings:
     """Update a service from a Docker service spec.
 
     `version` must be the service's current `Version.Index`. Settings that have no field in Docker's
     format stay unchanged. With `rollback=previous`, the service returns to its previous settings
-    instead.
+    instead. `registryAuthFrom` is ignored, because a service has no image.
     """
 
 

@@ -91,7 +91,9 @@ class Judge:
     def send(self, case: Any) -> None:
         """Send the generated request `case`, and record a faulty response in `wrong`."""
         what = f"{case.method} {case.operation.path}"
-        query = urlencode({**(case.query or {}), "follow": "false"}, doseq=True, errors="replace")
+        # A followed stream never ends. A write would refuse the parameter, and so test nothing.
+        no_follow = {"follow": "false"} if case.method == "GET" else {}
+        query = urlencode({**(case.query or {}), **no_follow}, doseq=True, errors="replace")
         body = case.body if isinstance(case.body, bytes | dict | list | str) else b""
         content = body if isinstance(body, bytes) else json.dumps(body).encode()
         try:

@@ -53,4 +53,4 @@ async def test_query_parameters_of_one_request_do_not_leak_into_the_next(lab: Ap
 
 async def test_query_cannot_set_an_undeclared_handler_parameter(lab: ApiLab) -> None:
     await lab.join_node("n1")
-    assert (await lab.request("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 200
+    assert (await lab.request("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 400

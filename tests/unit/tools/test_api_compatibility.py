@@ -12,6 +12,11 @@ from tools.api_compatibility import breaking_changes
 RELEASED = Path(__file__).parents[2] / "harness/release/openapi.json"
 UPGRADE_STEPS = [
     "POST /admin/recover-quorum: the default of body.await_admission changed",
+    "POST /configs/create: body no longer takes unknown fields",
+    "POST /configs/{name}/update: body no longer takes unknown fields",
+    "POST /nodes/{name}/update: body no longer takes unknown fields",
+    "POST /secrets/create: body no longer takes unknown fields",
+    "POST /secrets/{name}/update: body no longer takes unknown fields",
     "POST /v1/hooks/{name}/test: response.lockouts was removed",
     "POST /v1/hooks/{name}/test: response.more_lockouts was removed",
     "POST /v1/imports/versions: response.secrets[].hook_not_called was removed",
