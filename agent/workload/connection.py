@@ -27,6 +27,7 @@ from strongroom.agent.workload.peers import Peer, attested
 from strongroom.agent.workload.requests import HttpRequest, RequestReader, starts_with_head
 from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.vault_requests import Headers
 
 REQUEST_TIMEOUT_S = 5.0
 """The time that a client has to send a request and read the response."""
@@ -45,8 +46,8 @@ RequestHandler = Callable[[Mapping[str, object]], SecretBytes]
 
 It raises ClusterError to refuse the request.
 """
-HttpHandler = Callable[[str, str], tuple[int, SecretBytes]]
-"""A function that takes an HTTP method and path, and returns a status and a JSON body."""
+HttpHandler = Callable[[str, str, Headers], tuple[int, SecretBytes]]
+"""A function that takes an HTTP method, path and headers, and returns a status and a JSON body."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +166,7 @@ class Connection:
         else:
             with attested(self._socket, self._endpoint.peers):
                 pass
-        status, content = handle(request.method, request.target)
+        status, content = handle(request.method, request.target, request.headers)
         head = self._http_head(status, len(content))
         return head if request.method == "HEAD" else head + content.reveal()
 

@@ -21,6 +21,7 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.session.assignments import describe_versions
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.vault_requests import Headers
 from strongroom.cluster.protocol.wire import FileSpec
 
 _UNREADABLE: Final = "the file cannot be read now; ask again"
@@ -194,9 +195,9 @@ class LocalApi:
         return () if mounted is None else mounted.files
 
 
-ServiceHttpHandler = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]
+ServiceHttpHandler = Callable[[LocalApi, str, str, str, Headers], tuple[int, SecretBytes]]
 """A function that handles an HTTP request on a service's socket.
 
-It takes the `LocalApi`, the service id, the method and the path, and returns the status code and a
-JSON body.
+It takes the `LocalApi`, the service id, the method, the path and the headers. It returns the status
+code and a JSON body.
 """

@@ -21,6 +21,7 @@ import httptools
 from strongroom.agent.host.local_http import REQUEST_LIMIT, server_side
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION
 from strongroom.cluster.protocol.errors import MalformedMessage
+from strongroom.cluster.protocol.vault_requests import Headers
 
 _HTTP_START: Final = re.compile(rb"[\w-]+ ")
 _HEAD_END: Final = b"\r\n\r\n"
@@ -32,6 +33,7 @@ class HttpRequest(NamedTuple):
 
     method: str
     target: str
+    headers: Headers
     persistent: bool
     """Whether another request may follow on the connection."""
     rest: bytes
@@ -133,7 +135,7 @@ class _PlainGet:
         self._target = url
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._headers.append((name.lower(), value))
+        self._headers.append((name.lower(), value.strip(b" \t")))
 
 
 class _AnyRequest:
@@ -182,4 +184,4 @@ def _describe(
     persistent = (
         version == b"1.1" and b"close" not in connection and b"transfer-encoding" not in fields
     )
-    return HttpRequest(method.decode(), target.decode(), persistent, rest)
+    return HttpRequest(method.decode(), target.decode(), fields.items(), persistent, rest)

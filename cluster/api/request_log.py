@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.ids import is_id
 log = structlog.get_logger(__name__)
 
 HTTP_ERROR: Final = 400
-_READS: Final = frozenset({"GET", "HEAD"})
+_READS: Final = frozenset({"GET", "HEAD", "LIST"})
 REQUEST_ID_HEADER: Final = "strongroom-request-id"
 REQUEST_ID: Final = "strongroom.request_id"
 """The key under which the request id is stored in the ASGI scope."""

@@ -20,13 +20,11 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import msgspec
 
 from strongroom.agent.workload.local_api import LocalApi
-from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol import errors, vault_requests
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 MOUNT: Final = "secret"
-_TRUE: Final = frozenset({"1", "t", "T", "true", "TRUE", "True"})
-"""The strings that Vault accepts as true, as in Go's `strconv.ParseBool`."""
 _TOKEN_ROUTES: Final = frozenset({"auth/token/lookup-self", "auth/token/renew-self"})
 _LOGIN: Final = re.compile(r"auth/.+/login(/.+)?")
 """Matches the login path of any Vault auth method, with or without a user name at the end."""
@@ -70,7 +68,9 @@ Response = tuple[int, SecretBytes]
 """An HTTP status code and a JSON response body."""
 
 
-def handle_request(source: LocalApi, service: str, method: str, target: str) -> Response:
+def handle_request(
+    source: LocalApi, service: str, method: str, target: str, headers: vault_requests.Headers
+) -> Response:
     """Respond to an HTTP request from a service's Vault client.
 
     `service` is the service's id, and `source` provides the service's files. `target` is the URL's
@@ -82,16 +82,19 @@ def handle_request(source: LocalApi, service: str, method: str, target: str) -> 
         parts = urlsplit(target)
         path = unquote(parts.path).removeprefix("/v1/").strip("/")
         query = parse_qs(parts.query) if parts.query else {}
+        vault_requests.refuse_unimplemented(headers, query)
         if path in _TOKEN_ROUTES or _LOGIN.fullmatch(path):
             return _data(_TOKEN, auth=_AUTH)
         if method not in {"GET", "HEAD", "LIST"}:
             return _errors(403, "this socket only reads; see `strongroom secret --help`")
-        if method == "LIST" or query.get("list", [""])[0] in _TRUE:
-            return _list(source, service, path)
+        if vault_requests.is_list(method, query):
+            return _list(source, service, path, query)
         return _read(source, service, path, query.get("version", ["0"])[0])
     except (errors.NotFound, errors.PermissionDenied):
         return _errors(404)
-    except (errors.InvalidRequest, ValueError):
+    except errors.InvalidRequest as error:
+        return _errors(400, error.message)
+    except ValueError:
         return _errors(400, "the request's address is malformed")
     except errors.ClusterError as error:
         return _errors(503, error.message)
@@ -124,11 +127,11 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
             raise errors.NotFound
 
 
-def _list(source: LocalApi, service: str, path: str) -> Response:
+def _list(source: LocalApi, service: str, path: str, query: vault_requests.Query) -> Response:
     names = sorted({str(row["name"]) for row in source.ls(service)})
-    if path not in {MOUNT, f"{MOUNT}/metadata"} or not names:
+    if path not in {MOUNT, f"{MOUNT}/metadata"}:
         raise errors.NotFound
-    return _data({"keys": names})
+    return _data({"keys": vault_requests.select_page(names, query)})
 
 
 class _File(NamedTuple):

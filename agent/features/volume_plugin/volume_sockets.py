@@ -26,6 +26,7 @@ from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.agent.workload.socket import handle_request
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.protocol.vault_requests import Headers
 
 log = structlog.get_logger(__name__)
 
@@ -118,9 +119,9 @@ class VolumeSockets:
             return handle_request(self._api, self._find_service(name), request)
 
         def handle_with(
-            respond: ServiceHttpHandler, method: str, target: str
+            respond: ServiceHttpHandler, method: str, target: str, headers: Headers
         ) -> tuple[int, SecretBytes]:
-            return respond(self._api, self._find_service(name), method, target)
+            return respond(self._api, self._find_service(name), method, target, headers)
 
         http = partial(handle_with, self._handle_http) if self._handle_http else None
         path = Path(f"/proc/self/fd/{directory}/{SOCKET}")

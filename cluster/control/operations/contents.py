@@ -4,7 +4,7 @@
 so an operation on configs never finds a secret, and vice versa.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -184,6 +184,12 @@ class Contents(Generic[R, Metadata]):
             prefix,
             lambda stored: self._kind.metadata(view, principal, stored),
         )
+
+    def list_names(self, principal: Principal, after: str = "") -> Iterator[str]:
+        """Return the sorted names that follow `after`, of the objects that `principal` may see."""
+        self._requests.check(principal, self._kind.to_list, Resource(self._kind.record_kind.value))
+        found = self._kind.table(self._requests.store.view).by_name(after, "", scopes_of(principal))
+        return (stored.record.name for stored in found if in_reach(principal, stored.record.labels))
 
     def _page(
         self,

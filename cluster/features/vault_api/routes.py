@@ -6,6 +6,7 @@ value. Source: Vault's HTTP API, KV secrets engine, version 2.
 
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import parse_qs
 
 from fastapi import Request
 from starlette.responses import Response
@@ -16,6 +17,7 @@ from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.protocol import vault_requests
 from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 
@@ -37,27 +39,34 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         except Unavailable as error:
             return json_response({"errors": [error.message]}, error.status)
         try:
-            data = _read(secrets, principal, request.method, request.url.path)
+            data = _read(secrets, principal, request)
         except ClusterError as error:
             messages = [] if isinstance(error, NotFound) else [error.message]
             return json_response({"errors": messages}, error.status)
         return json_response({"data": data}, 200)
 
-    methods = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+    methods = ["GET", "LIST", "POST", "PUT", "PATCH", "DELETE"]
     router.add_api_route("/v1/secret/{path:path}", respond, methods=methods)
     router.add_api_route("/v1/sys/internal/ui/mounts/{path:path}", respond, methods=["GET"])
     return router
 
 
-def _read(secrets: Secrets, principal: Principal, method: str, path: str) -> Mapping[str, object]:
+def _read(secrets: Secrets, principal: Principal, request: Request) -> Mapping[str, object]:
     secrets.list(principal, Paging(limit=1))  # refuses all who may not list secrets
-    match method, path.strip("/").split("/")[1:]:
+    query = parse_qs(request.scope["query_string"].decode("latin-1"))
+    vault_requests.refuse_unimplemented(request.headers.raw, query)
+    method = "GET" if request.method == "LIST" else request.method
+    is_list = vault_requests.is_list(request.method, query)
+    match method, request.url.path.strip("/").split("/")[1:]:
         case "GET", ["sys", "internal", "ui", "mounts", "secret", *_]:
             return _MOUNT
         case "GET", ["sys", *_]:
             raise PermissionDenied("the only mount is secret/")
         case "GET", ["secret", "metadata"]:
-            return {"keys": [secret["name"] for secret in secrets.list(principal).entries]}
+            names = secrets.list_names(principal, after=query.get("after", [""])[0])
+            return {"keys": vault_requests.select_page(names, query)}
+        case "GET", ["secret", "metadata", *_] if is_list:
+            raise NotFound  # there are no folders
         case "GET", ["secret", "metadata", *name]:
             return _metadata(secrets.inspect(principal, ".".join(name)))
         case _:

@@ -179,7 +179,7 @@ def _fuzz_local_connection(data: bytes) -> None:
 
 def _fuzz_vault_path(data: bytes) -> None:
     held = InMemoryLocalApi({"red": {"db": b"value"}})
-    status, _ = kv.handle_request(held, "red", "GET", data.decode("ascii", "replace"))
+    status, _ = kv.handle_request(held, "red", "GET", data.decode("ascii", "replace"), ())
     assert status in {200, 400, 404}
 
 
@@ -367,7 +367,13 @@ TARGETS: Final = (
         words=(b"BY PASSWORD '*A'", b" OR ", b"''"),
     ),
     Target(
-        "vault-path", _fuzz_vault_path, (b"/v1/secret/data/c4n4ry77?version=1", b"//[?list=true")
+        "vault-path",
+        _fuzz_vault_path,
+        (
+            b"/v1/secret/data/c4n4ry77?version=1",
+            b"//[?list=true",
+            b"/v1/secret/metadata?list=true&after=c4n4ry77&limit=1",
+        ),
     ),
     Target("vault-value", _fuzz_vault_value, (b'{"a": {"b": "c4n4ry77"}}', b"c4n4ry77", b"\xff")),
     Target(

@@ -77,9 +77,9 @@ class Sockets:
         self.clients = []
         self.served = []
 
-    def _record_and_handle(self, source, service, method, target):
+    def _record_and_handle(self, source, service, method, target, headers):
         self.served.append((service, target.rpartition("/")[2]))
-        return kv.handle_request(source, service, method, target)
+        return kv.handle_request(source, service, method, target, headers)
 
     async def open(self, service):
         return await self.server.open(

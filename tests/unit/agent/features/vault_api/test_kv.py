@@ -9,6 +9,7 @@ import pytest
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.call import call
 from strongroom.agent.workload.socket import WorkloadServer
+from strongroom.cluster.protocol import vault_requests
 from tests.harness.components.node import InMemoryLocalApi
 from tests.unit.agent.features.vault_api.client import get
 
@@ -29,7 +30,7 @@ HELD = InMemoryLocalApi(
 
 
 def send_request(target, method="GET", service="red"):
-    status, content = kv.handle_request(HELD, service, method, target)
+    status, content = kv.handle_request(HELD, service, method, target, ())
     return status, json.loads(content.reveal())
 
 
@@ -70,6 +71,80 @@ def test_secrets_are_listed_by_list_method_and_list_parameter():
     assert send_request("/v1/secret/metadata?list=false")[0] == 404
     assert send_request("/v1/secret", "LIST")[1]["data"] == {"keys": names}
     assert send_request("/v1/secret/", "LIST", "none") == (404, {"errors": []})
+
+
+@pytest.mark.parametrize(
+    ("query", "keys"),
+    [
+        ("limit=2", ["big", "binary"]),
+        ("after=binary&limit=2", ["list", "object"]),
+        ("after=m", ["object", "text"]),
+        ("after=m&limit=0", ["object", "text"]),
+        ("after=m&limit=-1", ["object", "text"]),
+        ("after=m&limit=", ["object", "text"]),
+        ("after=&limit=1", ["big"]),
+    ],
+)
+def test_list_applies_after_and_limit_as_openbao_does(query, keys):
+    assert send_request(f"/v1/secret/metadata?{query}", "LIST")[1]["data"] == {"keys": keys}
+    assert send_request(f"/v1/secret?list=true&{query}")[1]["data"] == {"keys": keys}
+
+
+def test_list_after_the_last_name_gets_404():
+    assert send_request("/v1/secret/metadata?after=text", "LIST") == (404, {"errors": []})
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "metadata?list=true&limit=x",
+        "metadata?list=true&limit=1.5",
+        "metadata?list=true&limit=" + "9" * 20,
+        "metadata?list=true&limit=1&limit=2",
+        "metadata?list=true&after=a&after=b",
+        "metadata?scan=true",
+        "data/text?list=yes",
+        "data/text?help=1",
+        "data/text?read_snapshot_id=1",
+    ],
+)
+def test_invalid_or_unimplemented_parameter_gets_400(target):
+    assert send_request(f"/v1/secret/{target}")[0] == 400
+
+
+def test_parameters_that_change_nothing_are_accepted():
+    assert send_request("/v1/secret/data/text?list=false&scan=false&other=1")[0] == 200
+    assert send_request("/v1/sys/health?standbyok=true&sealedcode=299")[0] == 200
+
+
+@pytest.mark.threat("T-241")
+@pytest.mark.control("T-241", without="cluster/protocol/vault_requests.py::refuse_unimplemented")
+@pytest.mark.parametrize("body", [None, b"{}"], ids=["httptools", "h11"])
+async def test_read_that_asks_for_wrapping_or_a_namespace_gets_no_value(
+    tmp_path, monkeypatch, body
+):
+    server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
+    path = await server.open("red", "red", os.geteuid(), os.getegid())
+
+    async def read(header, value, target="/v1/secret/data/text"):
+        status, response = await asyncio.to_thread(get, path, target, {header: value}, body)
+        return status, "hunter2" in str(response)
+
+    try:
+        assert await read("X-Vault-Wrap-TTL", "60s") == (400, False)
+        assert await read("x-vault-wrap-ttl", "0h5m") == (400, False)
+        assert await read("X-Vault-Wrap-TTL", "60", "/v1/auth/approle/login") == (400, False)
+        assert await read("X-Vault-Namespace", "other") == (400, False)
+        assert await read("X-Vault-Namespace", "root/other") == (400, False)
+        for no_wrapping in ("", "0", "0s "):
+            assert await read("X-Vault-Wrap-TTL", no_wrapping) == (200, True)
+        for root in ("", "/", "root", "root/"):
+            assert await read("X-Vault-Namespace", root) == (200, True)
+
+        monkeypatch.setattr(vault_requests, "refuse_unimplemented", lambda *_: None)
+        assert await read("X-Vault-Wrap-TTL", "60s") == (200, True)
+    finally:
+        await server.close_all()
 
 
 @pytest.mark.parametrize("path", ["data/blues", "data/nowhere", "blues", "metadata/blues", "data/"])
