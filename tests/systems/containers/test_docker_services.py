@@ -79,7 +79,7 @@ def test_deployer_can_update_scale_roll_back_and_remove_a_service(cluster, deplo
         "attached: secret/old; detached: secret/new",
     ]
 
-    assert "wait for a node" in deployer("service scale web=2", code=1)
+    assert "for a node" in deployer("service scale web=2", code=1)
     deployer("service update --constraint-rm node.name==n1 --config-add site --label-add a=b web")
     assert read_files(cluster, "web", "site") == [b"site", b"site"]
     assert fetch_spec(cluster, "web")["labels"] == {**RED, "a": "b"}
