@@ -19,6 +19,7 @@ UPGRADE_STEPS = [
     "POST /secrets/{name}/update: body no longer takes unknown fields",
     "POST /v1/hooks/{name}/test: response.lockouts was removed",
     "POST /v1/hooks/{name}/test: response.more_lockouts was removed",
+    "POST /v1/imports/comparisons: its operationId changed",
     "POST /v1/imports/versions: response.secrets[].hook_not_called was removed",
     "POST /v1/imports/versions: the type of response.secrets[].rollout changed",
     "POST /v1/nodes/{name}/evict: the default of body.rotate changed",
