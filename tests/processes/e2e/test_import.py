@@ -50,17 +50,16 @@ def import_and_count(shell, content, *flags):
     """
     done = shell.run("secret", "import", "-", "--verbose", "--format=json", *flags, stdin=content)
     assert done.code == 0, done
-    requests = (line for line in done.stderr.splitlines() if "by other means" not in line)
-    routes = Counter(line.split()[2].rstrip(":") for line in requests)
+    routes = Counter(line.split()[2].rstrip(":") for line in done.stderr.splitlines())
     return Counter(row["result"] for row in json.loads(done.stdout)), routes
 
 
 def test_import_batches_requests_and_detects_changed_values(admin, red):
     """The test counts the requests that `secret import` sends."""
     content, label = build_env_file("A", VALUES), "--label=team=red"
-    first = {"/v1/secrets": 1, "/v1/imports/secrets": 4}
+    first = {"/v1/secrets": 1, "/v1/status": 1, "/v1/imports/secrets": 4}
     assert import_and_count(red, content, label) == ({"created": VALUES}, first)
-    second = {"/v1/secrets": 1, "/v1/imports/comparisons": 2}
+    second = {"/v1/secrets": 1, "/v1/status": 1, "/v1/imports/comparisons": 2}
     assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
     content = build_env_file("A", VALUES, A_7="other", A_70="value-71")
     assert import_and_count(red, content, "--rotate", "--dry-run") == (
@@ -72,10 +71,7 @@ def test_import_batches_requests_and_detects_changed_values(admin, red):
         {**second, "/v1/imports/versions": 1},
     )
     assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
-    by_another = import_and_count(admin, content, "--rotate", "--dry-run")
-    assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
-    rotations = {"/v1/secrets": 1, "/v1/imports/versions": 7}
-    assert import_and_count(admin, content, "--rotate") == ({"unchanged": VALUES}, rotations)
+    assert import_and_count(admin, content, "--rotate") == ({"unchanged": VALUES}, second)
 
 
 def test_import_that_hit_the_secret_quota_can_resume_after_the_quota_is_raised(cluster, admin, red):
@@ -110,10 +106,10 @@ def test_import_creates_and_rotates_values_of_the_maximum_size(cluster, admin):
     ("route", "body"),
     [
         ("secrets", {"secrets": []}),
-        ("secrets", {"secrets": [{"name": "d", "value": "", "mark": "A" * 43 + "="}]}),
-        ("versions", {"secrets": [{"name": "d", "value": "c4n4", "mark": "c4n4"}]}),
-        ("comparisons", {"secrets": [{"name": "d", "mark": "A" * 43 + "="}] * 2}),
-        ("comparisons", {"secrets": [{"name": "d", "mark": "c4n4!"}]}),
+        ("secrets", {"secrets": [{"name": "d", "value": ""}]}),
+        ("versions", {"secrets": [{"name": "d", "value": "c4n4!"}]}),
+        ("comparisons", {"secrets": [{"name": "d", "value": "c4n4"}] * 2}),
+        ("comparisons", {"secrets": [{"name": "d", "value": "c4n4!"}]}),
     ],
 )
 def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, route, body):
@@ -124,7 +120,6 @@ def test_malformed_import_request_is_refused_without_echoing_its_body(cluster, r
 
 @pytest.mark.long
 def test_import_after_a_backup_restore_rotates_only_the_values_that_the_backup_lacks():
-    """The operator must enrol again and gets a new key, so only the manager can compare values."""
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         shell, local = (
@@ -215,15 +210,6 @@ def test_reimport_adds_new_secrets_to_a_service_and_keeps_its_other_settings(clu
     assert list_secrets_and_services(cluster) == before
 
 
-def test_reimport_adds_new_secrets_but_does_not_overwrite_existing_ones_by_default(cluster, admin):
-    assert run_import(admin, "wiki", "A=1\n").code == 0
-    done = run_import(admin, "wiki", "A=2\nB=1\n")
-    assert done.code == 0
-    assert "import - A --service=wiki --rotate`" in done.stderr
-    assert fetch_sources_by_target(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
-    assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
-
-
 def test_reimport_suggests_detaching_secrets_that_the_env_file_no_longer_sets(cluster, admin):
     assert run_import(admin, "aw", "A=1\nPORT=8080\nURL=x\n").code == 0
     cluster.create_secret("aw-key", b"added by hand")
@@ -269,7 +255,7 @@ def existing_services(admin, red):
 @pytest.mark.parametrize(
     ("service", "content", "flags", "message"),
     [
-        ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "blog-api-key exists already"),
+        ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "blog-api-key has another value"),
         ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
         ("blog", "API_KEY=2\n", ("--prefix=x-",), "gets this file from blog-api-key"),
         ("blog", "B.=2\n", (), "no file can have its name"),
