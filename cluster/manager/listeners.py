@@ -167,9 +167,7 @@ class Listeners:
 
 def _body_limit(path: str) -> int:
     # Docker's clients and imports send values in base64.
-    if path.endswith(
-        ("/secrets/create", "/configs/create", "/imports/secrets", "/imports/versions")
-    ):
+    if path.endswith(("/secrets/create", "/configs/create")) or path.startswith("/v1/imports/"):
         return VALUE_BYTES * 4 // 3 + JSON_BYTES
     # The settings of a sign-on may have a system's whole bundle of CA certificates.
     is_large = path.startswith(("/v1/secrets", "/v1/configs", "/v1/sign-on"))

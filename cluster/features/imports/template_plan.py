@@ -114,8 +114,10 @@ class TemplatePlanner:
             return self.replacements.plan_conversion(entry, secrets[0])
         inserts = self.connection.send(inspect_config(file.source)).get("inserts", ())
         variables = {target for target in inserts if not is_part_of(file.target, target)}
-        lost_variables = sorted(variables - template.variables)
-        return self.replacements.plan_other_template(entry, file.source, secrets, lost_variables)
+        lost = (variables - template.variables) & self.service.get_secret_targets()
+        files = map(self.service.get_file, sorted(lost))
+        unused = [self.connection.send(inspect_secret(old.source)) for old in files if old]
+        return self.replacements.plan_other_template(entry, file.source, secrets, unused)
 
 
 def _explain_restricted(files: list[ReferenceDraft], secrets: list[Secret]) -> str:
