@@ -15,6 +15,7 @@ MAY_NAME_A_CODEC = {
     "agent/mounts/escapes.py": "writes the escapes of Java's properties",
     "cluster/api/request_log.py": "reads HTTP headers",
     "cluster/features/adopt/places.py": "encodes a value, to search files of any encoding for it",
+    "cluster/features/vault_api/routes.py": "reads the query of an HTTP request",
     "cluster/protocol/https_client.py": "reads HTTP headers",
     "cluster/protocol/text.py": "decodes users' text",
 }
