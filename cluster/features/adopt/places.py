@@ -158,7 +158,8 @@ def _search_text(text: str, needles: Needles) -> tuple[tuple[str, ...], tuple[in
         searches += [
             (secret, form, narrow) for secret, needle in needles for form in _narrow_forms(needle)
         ]
-    secrets, lines = set(), set()
+    secrets: set[str] = set()
+    lines: set[int] = set()
     for secret, needle, body in searches:
         found = [0] if body.strip() == needle.value else [start for start, _ in needle.find(body)]
         if found:
