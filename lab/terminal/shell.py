@@ -172,12 +172,12 @@ def environment_of(programs: Path, config: Path, context: str) -> dict[str, str]
     """Return the environment variables for the lab's commands and processes.
 
     The directory `programs` comes first in PATH. `config` becomes XDG_CONFIG_HOME, and `context`
-    becomes STRONGROOM_CONTEXT.
+    becomes STRONGROOM_CONTEXT, unless it is empty.
     """
     inherited = ("HOME", "LANG", "LC_ALL", "TERM", "TZ", STARTED_BY, *_PAGE_SETTINGS)
     standard = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     return {name: os.environ[name] for name in inherited if name in os.environ} | {
         "PATH": f"{programs}:{standard}",
         "XDG_CONFIG_HOME": str(config),
-        "STRONGROOM_CONTEXT": context,
+        **({"STRONGROOM_CONTEXT": context} if context else {}),
     }
