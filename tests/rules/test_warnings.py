@@ -18,7 +18,7 @@ REASONS = {
         "STRONGROOM_CONTEXT overrides",
         "changes no value, only how the next one is generated",
         "it runs on no node",
-        "exists already, and may have another value|to store the file's values",
+        "is skipped, because this value of .* has been replaced",
         "names with '-' or '.' change",
     ),
     "the cluster is not healthy": (

@@ -29,7 +29,8 @@ EXCLUDED_FIELDS = {
         "OperatorRecord": "enrolment taken",
         "RecoveryKeyRecord": "proof_key",
         "RotationRecord": "size public_key",
-        "SecretVersion": "mark size public_key",
+        "SecretRecord": "last_import",
+        "SecretVersion": "mark misses size public_key",
         "SignOnRecord": "client_secret",
     },
     "is shown by `record_changes` itself, or through a property": {
