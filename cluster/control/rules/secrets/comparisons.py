@@ -6,6 +6,7 @@ a version is no longer compared after `MAX_MISSES` wrong values. A script offers
 value at every run, so the version remembers its misses, and each counts once. Source: ADR 0028.
 """
 
+import hmac
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final
@@ -42,7 +43,7 @@ def is_exhausted(secret: SecretRecord) -> bool:
 
 def is_counted(secret: SecretRecord, digest: bytes) -> bool:
     """Return whether the value with this keyed `digest` has been counted as a miss."""
-    return digest[:_MISS_BYTES] in _get_misses(secret)
+    return any(hmac.compare_digest(digest[:_MISS_BYTES], miss) for miss in _get_misses(secret))
 
 
 def count(secret: SecretRecord, digest: bytes, *, is_same: bool) -> tuple[Outcome, SecretRecord]:
