@@ -86,6 +86,8 @@ class _Survey:
     """
     recorded: set[str] = field(default_factory=set)
     """The record ids of the secret values that the backup already lists as exposed."""
+    leaked: set[str] = field(default_factory=set)
+    """The record ids of the values that their secrets recognise as leaked."""
     parked: parked_rights.ParkedKeys = field(default_factory=parked_rights.ParkedKeys)
     count: int = 0
     """The number of records in the backup, including audit records. Used to report progress."""
@@ -112,6 +114,9 @@ class _Survey:
                 self.last_sequences |= {head.stream: head.sequence for head in record.heads}
             case ManagerRecord():
                 self.manager_id = record.id
+            case secrets.SecretRecord():
+                numbers = (version.number for version in record.versions if version.leaked_digest)
+                self.leaked |= {secrets.value_id(SecretId(record.id), number) for number in numbers}
             case secrets.SecretValueRecord():
                 self.digests[record.id] = keyring.value_digest(record.value)
             case ExposedValueRecord():
@@ -290,7 +295,7 @@ def _build_former_authorities(
     restore.
     """
     checkpoint = survey.checkpoint
-    has_destroyed_values = bool(survey.recorded - survey.digests.keys())
+    has_destroyed_values = bool((survey.recorded | survey.leaked) - survey.digests.keys())
     return FormerAuthorities(
         replaced_at=now_s,
         as_of=backup.cover.head.at,

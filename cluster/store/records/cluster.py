@@ -99,9 +99,9 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     index_key: SecretBytes
     """The HMAC key that the restore replaced, if it is still needed; otherwise empty.
 
-    The cluster stores an HMAC of each exposed value, to notice if someone reuses the value. The
-    restore recomputes these HMACs with the new key. That is impossible for a destroyed value, so
-    only the old key can recognise such a value.
+    The cluster stores an HMAC of each exposed or leaked value, to notice if someone reuses it. The
+    restore computes such HMACs with the new key. That is impossible for a destroyed value, so only
+    the old key can recognise such a value.
     """
 
 

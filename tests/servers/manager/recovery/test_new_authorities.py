@@ -36,6 +36,7 @@ from strongroom.cluster.pki import audit_statement
 from strongroom.cluster.pki.audit_statement import AuditStatement
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import RestoreRequest, UnlockRequest
+from strongroom.cluster.protocol.api.secrets import Prune, VersionTerms
 from strongroom.cluster.protocol.errors import (
     AuditChainBroken,
     Conflict,
@@ -300,6 +301,22 @@ async def test_secret_stays_flagged_as_compromised_until_it_gets_a_new_value(
             with pytest.raises(Conflict, match=cause):
                 await rotate(stolen)
         assert await rotate(b"fresh again") == ""
+
+
+async def test_restore_with_new_cas_still_refuses_a_leaked_value_that_was_destroyed(
+    tmp_path: Path, clock: ManualClock, seed: int, config: Config
+) -> None:
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
+        lab = BackupLab(cluster, tmp_path)
+        await lab.add_secret("db", b"leaked")
+        urgent = VersionTerms(overlap_s=0)
+        await cluster.cases.secrets.rotate(lab.context(), "db", SecretBytes(b"fresh"), urgent)
+        await cluster.cases.versions.prune(lab.context(), "db", Prune(keep=0))
+        backup, key = await lab.create(), cluster.unlock_key.text().reveal().decode()
+    async with restore_cluster(config, key, backup.read_bytes()) as new:
+        context = RequestContext(build_operator("root", Role.ADMIN), Entropy().id(), "digest")
+        with pytest.raises(Conflict, match="after-a-leak"):
+            await new.cases.secrets.rotate(context, "db", SecretBytes(b"leaked"))
 
 
 async def test_restore_with_new_cas_marks_the_value_of_an_unfinished_rotation_as_leaked(
