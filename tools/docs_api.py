@@ -41,10 +41,10 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
 - Request bodies are JSON; unknown fields are refused. A secret's value and a config's content are
   sent as the raw body (`application/octet-stream`), with `name` and `label=KEY=VALUE` in the query.
   Certificates and signing requests are DER in base64.
-- A write with a query parameter that its operation does not take gets 400, and changes nothing. A
-  read ignores unknown parameters.
-- An empty query parameter is refused, except the cursors `after` and `nodes_after`, and so is a
-  `since` that is later than `until`.
+- A write gets 400, and changes nothing, if it has a query parameter that its operation does not
+  take, or several values for one that is no list. A read ignores unknown parameters.
+- An empty filter is refused, and so is a `since` that is later than `until`. The cursors `after`
+  and `nodes_after` may be empty.
 - `Strongroom-Managers` in a response to an operator has the API addresses of the active managers,
   separated by commas. After a 503, send the request to another one, with the same request id.
 - Responses may gain fields in later releases, and must not be cached. No response has a secret's

@@ -87,7 +87,7 @@ def run(arguments: argparse.Namespace) -> int:
     except (FileNotFoundError, PermissionError):
         message = (
             f"{root} has no files of this service{_fetch_reason(arguments)}; run this as root, and "
-            "check --run-dir"
+            "check --run-dir or --given-root"
         )
         return fail(message, NOT_FOUND_OR_NOT_PERMITTED)
     except BrokenPipeError:

@@ -112,12 +112,23 @@ def check_meaning(value: SecretBytes, what: str, *, is_key: bool) -> None:
             f"{what} is one line of text with blank lines around it; remove them, or add --raw to "
             "store them too"
         )
+    if _match(value) is None and _may_be_8_bit_line(value.reveal()):
+        raise InvalidRequest(
+            f"{what} ends with a line break, and is not UTF-8; if it is text, save it as UTF-8; to "
+            "store its bytes as they are, add --raw"
+        )
     if is_key and (dropped := dropped_from(value)):
         raise InvalidRequest(
             f"{what} is for a secret labelled read-once=key, and {describe(dropped)} may be part "
             "of the key; to store every byte, add --raw; otherwise give only the line's text, as "
             "`printf %s` does"
         )
+
+
+def _may_be_8_bit_line(content: bytes) -> bool:
+    """Return whether `content` is a line of mostly ASCII, as random bytes almost never are."""
+    line = re.fullmatch(rb"([\t -~\x80-\xff]++)\r?\n", content)
+    return line is not None and 3 * sum(byte > 0x7F for byte in line[1]) <= len(line[1])  # noqa: PLR2004
 
 
 def _match(value: SecretBytes) -> re.Match[str] | None:

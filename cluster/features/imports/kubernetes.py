@@ -148,7 +148,8 @@ class _Reader:
                     f"use --from kubernetes for a Secret, or {STORE_WHOLE_FILE}"
                 )
             is_exact = node.tag in _TYPED and _UNAMBIGUOUS.fullmatch(node.value)
-            text = node.value if is_exact or node.tag == _UNSAFE else _read_text(node, where)
+            is_text = is_exact or node.tag == _UNSAFE
+            text = node.value if is_text else _read_text(node, f"{key} in {where}")
             self._count(len(text))
             yield self._mark_placeholder(Entry(where, key, SecretBytes(text.encode())), node)
 
@@ -200,7 +201,7 @@ class _Reader:
         plain = self._choose_values(fields.get("stringData"), prefix)
         for key, item in {**encoded, **plain}.items():
             where = self._where(item)
-            value = _read_text(item, where).encode()
+            value = _read_text(item, f"the value in {where}").encode()
             self._count(len(value))
             value = value if key in plain else _decode_base64(value, where)
             entry = Entry(where, key, SecretBytes(value), namespace, field=key.removeprefix(prefix))
@@ -271,11 +272,11 @@ def _scalar(node: yaml.Node | None) -> str:
     return str(node.value) if isinstance(node, yaml.ScalarNode) else ""
 
 
-def _read_text(node: yaml.Node, where: str) -> str:
+def _read_text(node: yaml.Node, what: str) -> str:
     if node.tag == _NULL:
         return ""
     if not isinstance(node, yaml.ScalarNode) or node.tag != _TEXT:
-        raise InvalidRequest(f"the value in {where} is not text; put it in quotes")
+        raise InvalidRequest(f"{what} is not text; put it in quotes")
     return str(node.value)
 
 

@@ -257,7 +257,7 @@ def existing_services(admin, red):
     [
         ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "blog-api-key has another value"),
         ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
-        ("blog", "API_KEY=2\n", ("--prefix=x-",), "gets this file from blog-api-key"),
+        ("blog", "API_KEY=2\n", ("--prefix=x-",), "update blog --secret-rm API_KEY"),
         ("blog", "B.=2\n", (), "no file can have its name"),
         ("blog", "".join(f"V{n}=1\n" for n in range(64)), (), "at most 64 files"),
         ("reds", "B=1\n", (), "if it is yours, add --label team=red"),

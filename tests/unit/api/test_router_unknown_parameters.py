@@ -72,6 +72,14 @@ async def test_refusal_names_the_known_parameters_and_the_corrected_write_succee
     assert created.status == 201
 
 
+async def test_write_may_repeat_only_a_parameter_that_is_a_list(lab: ApiLab) -> None:
+    before = lab.store.view.revision
+    assert (await lab.request("POST", "/v1/secrets?name=one&name=two", b"value")).status == 400
+    assert lab.store.view.revision == before
+    labelled = await lab.request("POST", "/v1/secrets?name=one&label=a=1&label=b=2", b"value")
+    assert labelled.status == 201
+
+
 async def test_read_ignores_an_unknown_parameter(lab: ApiLab) -> None:
     assert (await lab.request("GET", "/v1/secrets?_=1")).status == 200
 

@@ -45,11 +45,19 @@ def test_several_lines_and_binary_data_stay_whole_also_for_a_key(content):
         *((padded, False) for padded in (b"pw\n\n", b"pw\r\n \r\n", BOM + b"\npw")),
         (b"key\n", True),
         (BOM + b"key", True),
+        ("päss\r\n".encode("cp1252"), False),
+        ("Größe-€-2027\n".encode("cp1252"), False),
     ],
 )
 def test_blank_or_ambiguous_value_is_refused(content, is_key):
     with pytest.raises(InvalidRequest, match="--raw"):
         check_meaning(SecretBytes(content), "the value", is_key=is_key)
+
+
+@pytest.mark.parametrize("content", [b"p\xe4ss", b"\xe4\x90a\xfd\xc0z\n", b"p\xe4ss\nword\n"])
+def test_other_bytes_that_are_not_utf_8_are_stored_whole(content):
+    check_meaning(SecretBytes(content), "the value", is_key=False)
+    assert line_of(SecretBytes(content)).reveal() == content
 
 
 @given(st.lists(st.sampled_from([BOM, b"\r", b"\n", b" ", b"a", b"\xff"]), max_size=6))
