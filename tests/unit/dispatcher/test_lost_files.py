@@ -118,6 +118,20 @@ async def test_node_can_report_only_a_limited_number_of_files_as_missing_from_th
         assert len(lab.view.node_statuses[node_id].record.lost) == 100
 
 
+async def test_lost_version_names_each_of_many_services_that_have_it(lab: DispatchLab) -> None:
+    node_id = await lab.deploy_service("db")
+    await begin_incarnation(lab)
+    names = [f"app{number:02}" for number in range(20)]
+    file = build_held_file(lab, "db", 2)
+    files = [
+        msgspec.structs.replace(file, service_id=lab.entropy.id(), service=name) for name in names
+    ]
+    async with connect_with_files(lab, node_id, *files) as agent:
+        await agent.link.next(wire.Snapshot)
+        (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
+    assert [held["services"] for held in row["held"]] == [names]
+
+
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
 async def test_node_keeps_secret_versions_that_are_missing_from_the_restored_store(
     lab: DispatchLab, is_restore: bool
