@@ -149,7 +149,9 @@ class _Reader:
                 )
             is_exact = node.tag in _TYPED and _UNAMBIGUOUS.fullmatch(node.value)
             is_text = is_exact or node.tag == _UNSAFE
-            text = node.value if is_text else _read_text(node, f"{key} in {where}")
+            # Not the key: in a malformed file, that may be a part of a value.
+            what = f"the value in {where}, near column {node.start_mark.column + 1},"
+            text = node.value if is_text else _read_text(node, what)
             self._count(len(text))
             yield self._mark_placeholder(Entry(where, key, SecretBytes(text.encode())), node)
 

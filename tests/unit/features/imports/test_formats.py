@@ -127,7 +127,7 @@ def test_flat_json_object_is_read_without_a_flag(tmp_path: Path, other: str) -> 
         ("kind: Secret\ndata: [c4n4ry]", None, "line 2 is not a mapping"),
         ("kind: Secret\ndata: {a: c4n4ry}", None, "line 2 is not base64"),
         ("kind: Secret\nstringData: {a: 1234}", None, "line 2 is not text"),
-        ('{"A": "a", "RATE": 1.10}', None, "RATE in line 1 is not text"),
+        ('{"A": "a", "RATE": 1.10}', None, "line 1, near column 20, is not text"),
         ("kind: Secret\nstringData:\n  a: b\n  a: c", None, "line 4 is there twice"),
     ],
 )  # fmt: skip
