@@ -88,7 +88,9 @@ def test_fix_suggested_after_a_crash_makes_the_program_run_again(prepare, change
     bad = trial.agent.read("web", "V").decode()
     trial.program.crashes_with = lambda value: value == bad
     repair = re.findall("`strongroom ([^`]+)`", done.stderr)[-1]
-    trial.run_ok(repair.replace("SECRET,target=FILE", "web-v,target=V").replace("FILE", "old"))
+    # After an urgent rotation, the old value counts as leaked.
+    (trial.shell.home / "other").write_text("other")
+    trial.run_ok(repair.replace("SECRET,target=FILE", "web-v,target=V").replace("FILE", "other"))
     assert trial.ask_program() != "crashed"
 
 
