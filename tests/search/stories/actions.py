@@ -132,6 +132,9 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     require(value != "earlier" or len(history) > 1)
     typed = {"current": modelled.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
     typed = typed or f"typed-{story.next_number()}"
+    # The current value may then add a version; see docs/reference/states.md#a-repeated-change.
+    may_have_lost = modelled.hook or story.model.recovery or story.model.away
+    require(not (typed == modelled.value and story.model.is_restored and may_have_lost))
     must_refuse = modelled.must_refuse(typed, story.seen.secrets[secret].destroyed)
     # Otherwise the story itself would make Redis accept a stolen password that is then not stored.
     is_uncertain = typed != modelled.value and modelled.may_refuse(typed) and not must_refuse
