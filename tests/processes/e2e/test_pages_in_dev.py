@@ -96,8 +96,14 @@ def test_documented_redis_example_can_log_in_before_and_after_a_password_rotatio
         terminal = open_dev(user, rights)
         for command, quoted in steps:
             follow_step(terminal, command, quoted)
-        # The hook owns the password now, and an import still adds what is new.
-        rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
-        follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
+        # The hook owns the password now, so an import refuses it. Its advice adds what is new.
+        entries = "printf 'DB_PASSWORD=first\\nB=1' | "
+        refusal, has_succeeded = type_command(
+            terminal, f"{entries}strongroom secret import - --service shop"
+        )
+        advice = "strongroom secret import - B --service=shop"
+        assert not has_succeeded
+        assert f"`{advice}`" in refusal
+        follow_step(terminal, entries + advice, "shop-b created\n")
         follow_step(terminal, *clean_up)  # only now, because the import restarts app.sh
         leave_dev(user, terminal, end)

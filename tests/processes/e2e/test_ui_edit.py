@@ -179,7 +179,7 @@ def test_forms_rotate_a_secret_show_progress_and_roll_it_back(
     person.open("/secrets/made")
     person.follow("Rotate")
     person.choose(source="generated")
-    assert not person.tab.evaluate("document.forms[0].checkValidity()"), "no kind is chosen"
+    assert person.text("#kind option:checked") == "As before: hex"
     person.choose(kind="password")
     assert_usable(person)
     agent.pause()
