@@ -11,6 +11,15 @@ from tests.harness.release.releases import NEW, PREVIOUS
 
 REMOVED = {InterfaceItem(f"strongroom project {verb}", "--open") for verb in ("create", "update")}
 """The intended removals since the last release. The changelog has an upgrade step for each."""
+RENAMED = {
+    "MarkedSecret": "ImportedSecret",
+    "MarkedSecrets": "ImportedSecrets",
+    "MarkedValue": "ImportedValue",
+    "MarkedValues": "ImportedValues",
+    "MarkedName": "ComparedValue",
+    "MarkedNames": "Comparisons",
+}
+"""Today's names of the API's bodies. No request contains them, so only their fields must stay."""
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +44,9 @@ def offered() -> dict[str, dict[InterfaceItem, bool]]:
     source, pages = json.loads(done.stdout)
     assert source.startswith(str(PREVIOUS.source))
     return {
-        page: {InterfaceItem(*item): needed for item, needed in rows}
+        page: {
+            InterfaceItem(RENAMED.get(place, place), name): needed for (place, name), needed in rows
+        }
         for page, rows in pages.items()
     }
 
