@@ -10,7 +10,7 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.shared.arguments import Parser, count, duration, positive
+from strongroom.cluster.cli.shared.arguments import Parser, count, duration, not_empty, positive
 from strongroom.cluster.protocol.api.rollouts import UpdatePolicy
 from strongroom.cluster.protocol.api.service_specs import Health, HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -65,6 +65,7 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
     )
     kind.add_argument(
         "--health-url",
+        type=not_empty,
         metavar="URL",
         help="health check URL (http, on the node's loopback): status 2xx or 3xx means healthy",
     )

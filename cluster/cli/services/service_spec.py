@@ -67,6 +67,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
     )
     parser.add_argument(
         "--account",
+        type=arguments.not_empty,
         metavar="NAME",
         help="run as an existing account on the nodes, such as postgres, instead of a uid of its "
         "own; admins only",
@@ -87,6 +88,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
     on_change = parser.add_mutually_exclusive_group()
     on_change.add_argument(
         "--on-change-signal",
+        type=arguments.not_empty,
         metavar="NAME",
         help="signal to send to the service when its files change: HUP, USR1, ...",
     )

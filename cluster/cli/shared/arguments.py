@@ -554,7 +554,7 @@ def add_label_change(parser: Parser, noun: str) -> None:
 
 
 def not_empty(text: str) -> str:
-    """Parse a flag that narrows what a command does, so that an unset variable cannot widen it."""
+    """Parse a filter, restriction or check, so that an unset variable cannot leave it out."""
     if not text:
         raise argparse.ArgumentTypeError("is empty; is a variable not set?")
     return text

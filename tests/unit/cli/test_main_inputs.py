@@ -34,6 +34,25 @@ def test_empty_name_is_refused_before_any_request(
     assert manager.requests == []
 
 
+@pytest.mark.parametrize(
+    "words",
+    [
+        "secret create db --generate password --hook",
+        "secret update db --generate password --hook",
+        "service create web --health-url",
+        "service update web --on-change-signal",
+        "service update web --account",
+        "token create --role worker --name",
+        "sign-on set --ldap ldaps://localhost --base dc=example --person-filter",
+    ],
+)
+def test_empty_value_drops_no_hook_check_or_restriction(run, manager, context, words):
+    done = run(*words.split(), "")
+    assert done.code == 2
+    assert f"{words.split()[-1]}: is empty; is a variable not set?" in done.err
+    assert manager.requests == []
+
+
 def test_http_redirect_makes_the_command_fail(run: Run, manager: Canned, context: Context) -> None:
     manager.on("DELETE /v1/operators/bob", (307, b""))
     done = run("operator", "rm", "bob")

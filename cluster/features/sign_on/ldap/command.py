@@ -3,7 +3,7 @@
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, Verbs, count, not_empty, set_api_handler
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import read_password
 from strongroom.cluster.client.layouts import print_object
@@ -61,6 +61,7 @@ def add_directory_flags(parser: Parser) -> None:
     )
     parser.add_argument(
         "--person-filter",
+        type=not_empty,
         metavar="FILTER",
         help="with --ldap: the LDAP filter that selects people, in place of the preset's classes",
     )
