@@ -38,6 +38,7 @@ TESTS: Final = {
     ),
     "cluster/control/operations/service_certificates.py": (
         "unit/control/operations/test_service_certificates.py",
+        "unit/control/duties/test_authorities_workload.py",
     ),
     "cluster/control/operations/services.py": ("unit/control/operations/test_services_reach.py",),
     "cluster/api/listener.py": ("unit/api/test_listener_sockets.py",),
