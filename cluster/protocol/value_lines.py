@@ -126,9 +126,14 @@ def check_meaning(value: SecretBytes, what: str, *, is_key: bool) -> None:
 
 
 def _may_be_8_bit_line(content: bytes) -> bool:
-    """Return whether `content` is a line of mostly ASCII, as random bytes almost never are."""
-    line = re.fullmatch(rb"([\t -~\x80-\xff]++)\r?\n", content)
-    return line is not None and 3 * sum(byte > 0x7F for byte in line[1]) <= len(line[1])  # noqa: PLR2004
+    """Return whether `content` looks like a line of text, as random bytes almost never do.
+
+    One in 256 random keys ends with a line feed, so that alone counts only after mostly ASCII.
+    """
+    line = re.fullmatch(rb"([\t -~\x80-\xff]++)((?:\r?\n)++)", content)
+    if line is None:
+        return False
+    return line[2] != b"\n" or 3 * sum(byte > 0x7F for byte in line[1]) <= len(line[1])  # noqa: PLR2004
 
 
 def _match(value: SecretBytes) -> re.Match[str] | None:

@@ -47,6 +47,9 @@ def test_several_lines_and_binary_data_stay_whole_also_for_a_key(content):
         (BOM + b"key", True),
         ("päss\r\n".encode("cp1252"), False),
         ("Größe-€-2027\n".encode("cp1252"), False),
+        ("été\r\n".encode("cp1252"), False),
+        ("ключ\r\n".encode("cp1251"), False),
+        ("pässwörd\n\n".encode("cp1252"), False),
     ],
 )
 def test_blank_or_ambiguous_value_is_refused(content, is_key):
