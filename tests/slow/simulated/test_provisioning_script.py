@@ -159,3 +159,12 @@ def test_script_gets_past_a_stale_file_to_deliver_a_new_configuration(shop):
     (shop.job.home / "shop.conf").write_text("port = 81\n")
     shop.provision(0, "routine")
     assert shop.agent.read("shop", "shop.conf") == b"port = 81\n"
+
+
+def test_script_keeps_a_label_with_which_an_admin_shared_the_service(shop):
+    shop.by_hand("team create support --grant support=yes:view")
+    shop.by_hand("service update shop --label-add support=yes")
+    shop.edit("second")
+    shop.provision(0, "second")
+    labels = shop.job.json("service", "inspect", "shop")["spec"]["labels"]
+    assert labels == {"app": "shop", "support": "yes"}
