@@ -60,6 +60,8 @@ class Entry(NamedTuple):
     """Whether the author has marked the text as the value itself, as single quotes do."""
     is_placeholder: bool = False
     """Whether this value of a `.env` or YAML file was written for another tool to replace."""
+    is_setting: bool = False
+    """Whether the value is from a `.env`, flat YAML or flat JSON file, as people write them."""
     is_file: bool = False
     """Whether the value is the whole content of a file in a directory."""
     as_read: SecretBytes | None = None

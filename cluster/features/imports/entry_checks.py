@@ -22,6 +22,9 @@ def name_entries(args: Namespace, entries: Sequence[Entry]) -> Mapping[str, Entr
     Raises InvalidRequest for entries that cannot be imported, such as duplicate names and oversized
     values. Also raises it if the user asked for an entry that the input lacks.
     """
+    # With --service, an empty prefix is how the default is turned off.
+    if args.prefix == "" and not args.service:
+        raise InvalidRequest("--prefix is empty; is a variable not set? For none, leave it out")
     prefix = prefix_of(args)
     problems = []
     named: dict[str, Entry] = {}

@@ -153,7 +153,8 @@ class _Reader:
             what = f"the value in {where}, near column {node.start_mark.column + 1},"
             text = node.value if is_text else _read_text(node, what)
             self._count(len(text))
-            yield self._mark_placeholder(Entry(where, key, SecretBytes(text.encode())), node)
+            entry = Entry(where, key, SecretBytes(text.encode()), is_setting=True)
+            yield self._mark_placeholder(entry, node)
 
     def read_document(self, document: yaml.Node) -> Iterator[Entry]:
         pending = [(document, "")]

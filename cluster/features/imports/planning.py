@@ -74,7 +74,7 @@ def plan_import(
     # A doubt about a value that is stored already, or is skipped, must not stop the import.
     changed = (step.entry for step in steps if step.plan in {*WRITES, Plan.REFUSE})
     for entry in changed if not args.raw else ():
-        if reason := doubts.get(entry.key) or explain_placeholder(entry):
+        if reason := doubts.get(entry.key) or _explain_blank(entry) or explain_placeholder(entry):
             replacements.refuse(entry, reason)
     replacements.refuse_outdated_copies(copies, steps)
     try:
@@ -113,6 +113,16 @@ def _read_lines(
     return entries, doubts
 
 
+def _explain_blank(entry: Entry) -> str:
+    """Return an error message if `entry` is a setting with only white space, or else ""."""
+    if not entry.is_setting or entry.is_literal or not value_lines.is_blank(entry.value):
+        return ""
+    return (
+        f"{entry.key} is blank, as when a variable is not set; check what should provide it, or "
+        "add --raw to store white space"
+    )
+
+
 def _plan_secrets(
     args: Namespace,
     replacements: Replacements,
@@ -139,6 +149,10 @@ def _plan_secrets(
     for name, entry in named.items():
         if entry.value and (secret := existing.get(name.lower())):
             steps.append(Step(secret["name"], entry, plans[secret["name"]], secret))
+        elif entry.is_file and name.lower() in existing:
+            # Left out, it would let a job that has failed to provide a new value report success.
+            reason = f"the file is empty, and cannot replace {name}; fill it, or remove it"
+            steps.append(Step(name, entry, replacements.refuse(entry, reason)))
         else:
             steps.append(Step(name, entry, Plan.CREATE if entry.value else Plan.SKIP))
     return steps
@@ -171,8 +185,13 @@ def _explain_other_service(secret: api.Secret, args: Namespace) -> str:
     `shop-api` both become `shop-api-key`.
     """
     users = secret.get("used_by", ())
-    if not args.service or args.prefix is not None or not users or args.service in users:
+    if not args.service or args.prefix or not users or args.service in users:
         return ""
+    if args.prefix is not None:
+        return (
+            f"{secret['name']} exists already, for service {users[0]}, and --prefix is empty; is a "
+            f"variable not set? To share the secret, first attach it to service {args.service}"
+        )
     return (
         f"{secret['name']} exists already, for service {users[0]}; choose another --prefix, or "
         f"share the secret with --prefix {args.service}-"

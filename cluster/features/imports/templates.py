@@ -56,7 +56,9 @@ def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Templat
     def add_part(text: bytes) -> None:
         if text:
             target = part_target(entry.target, len(parts) + 1)
-            parts.append(entry._replace(value=SecretBytes(text), field=target, expansions=()))
+            # A part is no setting of its own, and may be only a space.
+            part = entry._replace(field=target, expansions=(), is_setting=False)
+            parts.append(part._replace(value=SecretBytes(text)))
             placeholders.append(f'{{{{ secret "{target}" }}}}')
 
     for expansion in entry.expansions:

@@ -257,6 +257,7 @@ def existing_services(admin, red):
     [
         ("other", "API_KEY=2\nB=1\n", ("--prefix=blog-",), "blog-api-key has another value"),
         ("blog-api", "KEY=2\n", ("--rotate",), "exists already, for service blog"),
+        ("other", "BLOG_API_KEY=2\n", ("--prefix=", "--rotate"), "--prefix is empty"),
         ("blog", "API_KEY=2\n", ("--prefix=x-",), "update blog --secret-rm API_KEY"),
         ("blog", "B.=2\n", (), "no file can have its name"),
         ("blog", "".join(f"V{n}=1\n" for n in range(64)), (), "at most 64 files"),
@@ -264,7 +265,7 @@ def existing_services(admin, red):
         ("reds", "B=1\n", ("--label=team=blue",), "may be another team's"),
         ("a/b", "B=1\n", (), "name is not valid"),
     ],
-    ids=["value", "secret", "file", "target", "count", "team", "label", "name"],
+    ids=["value", "secret", "empty prefix", "file", "target", "count", "team", "label", "name"],
 )
 def test_refused_import_stores_nothing(cluster, admin, service, content, flags, message):
     before = list_secrets_and_services(cluster)
@@ -279,6 +280,11 @@ def test_deployer_cannot_import_into_another_teams_service(cluster, red):
     before = list_secrets_and_services(cluster)
     assert run_import(red, "blog", "B=1\n", "--label=team=red").code != 0
     assert list_secrets_and_services(cluster) == before
+
+
+def test_space_between_two_variables_is_no_blank_entry(cluster, admin):
+    assert run_import(admin, "pair", 'A=1\nB=2\nBOTH="${A} ${B}"\n').code == 0
+    assert set(fetch_sources_by_target(cluster, "pair")) == {"A", "B", "BOTH", "BOTH.part1"}
 
 
 def test_deployer_can_import_the_same_env_file_with_a_template_twice(cluster, red):

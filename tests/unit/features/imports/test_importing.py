@@ -78,6 +78,44 @@ def test_import_sends_the_values_under_their_prefix_and_labels(
     ]
 
 
+def test_empty_prefix_replaces_no_secret_that_has_no_prefix(run, manager, context):
+    fake = FakeImports(manager, "api-key")
+    done = run("secret", "import", "-", "--prefix", "", "--rotate", stdin=ENV)
+    assert (done.code, fake.list_writes()) == (1, [])
+    assert "is a variable not set?" in done.err
+
+
+@pytest.mark.parametrize("content", [b'A=" "\n', b'A="\\n"\n', b'{"A": "\\n"}'])
+def test_blank_entry_replaces_no_value_without_raw(run, manager, context, content):
+    fake = FakeImports(manager, "a")
+    done = run("secret", "import", "-", "--rotate", stdin=content)
+    assert (done.code, fake.list_writes()) == (1, [])
+    assert "A is blank" in done.err
+    assert run("secret", "import", "-", "--rotate", "--raw", "--detach", stdin=content).code == 0
+    assert fake.list_writes() == ["/v1/imports/versions a"]
+
+
+@pytest.mark.parametrize("content", [b"A=' '\n", b'{"lease_id": "", "data": {"A": " "}}'])
+def test_white_space_in_single_quotes_or_from_vault_is_a_value(run, manager, context, content):
+    fake = FakeImports(manager)
+    assert run("secret", "import", "-", stdin=content).code == 0
+    assert fake.list_writes() == ["/v1/imports/secrets a"]
+
+
+def test_empty_file_is_left_out_only_if_it_has_no_secret(run, manager, context, tmp_path):
+    fake = FakeImports(manager, "old")
+    (values := tmp_path / "values").mkdir()
+    (values / "key").write_text("value")
+    (values / "new").touch()
+    (values / "old").touch()
+    done = run("secret", "import", str(values), "--rotate")
+    assert (done.code, fake.list_writes()) == (1, [])
+    assert "old: the file is empty" in done.err
+    (values / "old").unlink()
+    assert run("secret", "import", str(values), "--rotate").code == 0
+    assert fake.list_writes() == ["/v1/imports/secrets key"]
+
+
 def test_import_changes_nothing_while_the_managers_run_an_earlier_release(run, manager, context):
     FakeImports(manager)
     manager.on("GET /v1/status", (200, {"format": NEWEST_FORMAT - 1, "manager": "m1"}))
