@@ -1,5 +1,7 @@
 """A routine rotation revokes no password that a program or node is known to use."""
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
@@ -188,6 +190,22 @@ async def test_only_password_is_not_replaced_under_a_holder(rotating, one_passwo
     assert not rotating.control.view.rotations.values()
     await rotating.control.set_node_state(one_password, NodeState.READY)
     await rotating.start(generator="password")
+
+
+async def test_rotation_waits_for_the_report_that_a_program_has_just_stopped(rotating, monkeypatch):
+    lab = rotating.control
+    monkeypatch.setattr(type(rotating.party), "has_one_password", lambda _self, _name: True)
+    await deliver_first_version(rotating, rotating.node_id)
+    await report(rotating, "")
+    (status,) = lab.view.task_statuses.values()
+    await lab.write(replace(status.record, fixed_programs={PROGRAM: ()}))
+    with pytest.raises(Conflict, match="stop the program"):
+        await rotating.start(generator="password")
+    started = asyncio.create_task(rotating.start(generator="password"))
+    await asyncio.sleep(0.2)
+    await lab.write(status.record)
+    await started
+    assert len(lab.view.rotations.values()) == 1
 
 
 @pytest.mark.threat("T-198")
