@@ -38,7 +38,7 @@ STYLES = (
     "inotify file delete_self read-first",
     *_combine("fs.watch", "file", _ORDERS),
     *_combine("fs.watch", "directory name"),
-    *_combine("chokidar3 chokidar4 watchfiles", "file directory name"),
+    *_combine("chokidar3 chokidar6 watchfiles", "file directory name"),
     "php",
 )
 """The kinds of file watcher: library, watched object, events, and order of watching and reading.
@@ -47,7 +47,7 @@ STYLES = (
 that name. `slow` reads, and takes 0.3 s before it watches again. With `..data` at the end, a reader
 resolves that symlink and reads in the generation.
 """
-CHOKIDAR_ALONE = ("chokidar3 file", "chokidar4 file")
+CHOKIDAR_ALONE = ("chokidar3 file", "chokidar6 file")
 """The watchers that also run alone: their race needs a change within 5 ms, which others delay."""
 
 

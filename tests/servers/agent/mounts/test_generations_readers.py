@@ -26,7 +26,7 @@ SELECTED = (
     "inotify ..data moved_to slow ..data",
     "fs.watch file slow",
     "fs.watch name",
-    "chokidar4 directory",
+    "chokidar6 directory",
     "watchfiles file",
     "watchfiles name",
     "php",
