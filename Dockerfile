@@ -6,12 +6,12 @@
 #   lab       the whole package and etcd: `strongroom lab` and `strongroom dev` in one container
 #   lesson    lab, for a user who is not root: what a trainer hands out
 #
-# BASE_IMAGE: Debian or a relative with python3 (3.11 or later) and its venv. `make test-containers` makes one.
+# BASE_IMAGE: Debian or a relative with python3 (3.14 or later) and its venv. `make test-containers` makes one.
 # Wheels come from .wheels of an offline copy, else from PyPI; lab/compose/fetch_etcd.sh says where etcd comes from.
 #
 # A clone on Windows may have CRLF and no modes. So every file of the checkout reaches an image through the stage
 # `packages`, which corrects both, and no symbolic link of the checkout is used.
-ARG BASE_IMAGE=python:3.12-slim-bookworm
+ARG BASE_IMAGE=python:3.14-slim-bookworm
 
 FROM ${BASE_IMAGE} AS engine
 COPY lab/compose/fetch_etcd.sh .tool[s] /engine/

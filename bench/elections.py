@@ -45,6 +45,6 @@ def _try_write(cluster: RunningCluster, name: str, manager: ManagerProcess) -> b
     """Return whether `manager` creates the secret `name`. The call blocks during an election."""
     try:
         response = cluster.call("POST", f"/v1/secrets?name={name}", b"value", managers=[manager])
-    except (ClusterError, OSError):
+    except ClusterError, OSError:
         return False
     return response.status == 201 or response.body.get("code") == "already_exists"

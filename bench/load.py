@@ -34,7 +34,7 @@ class Target:
     headers: dict[str, str] = field(default_factory=dict)
 
     @classmethod
-    def with_credential(cls, endpoints: Sequence[str], credential: Credential) -> "Target":
+    def with_credential(cls, endpoints: Sequence[str], credential: Credential) -> Target:
         """Return a target whose connections present the client certificate in `credential`."""
         tls = {
             "control": [_encode_base64(der) for der in credential.control],
@@ -122,12 +122,12 @@ class Generator:
             assert child.stdout is not None
             child.stdout.close()
 
-    def _send_order(self, child: "subprocess.Popen[str]", order: dict[str, Any]) -> None:
+    def _send_order(self, child: subprocess.Popen[str], order: dict[str, Any]) -> None:
         assert child.stdin is not None
         child.stdin.write(json.dumps(order) + "\n")
         child.stdin.flush()
 
-    def _read_report(self, child: "subprocess.Popen[str]") -> dict[str, Any]:
+    def _read_report(self, child: subprocess.Popen[str]) -> dict[str, Any]:
         assert child.stdout is not None
         line = child.stdout.readline()
         if not line:

@@ -143,7 +143,7 @@ def read_tree_processor_s(pid: int) -> float:
     try:
         own = read_processor_s(pid) + read_processor_s(pid, of_children=True)
         return own + sum(map(read_tree_processor_s, list_children(pid)))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         if Path(f"/proc/{pid}").exists():  # only one of its threads has ended
             return read_tree_processor_s(pid)
         return 0.0

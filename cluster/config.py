@@ -15,7 +15,7 @@ from datetime import timedelta
 from functools import partial
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from strongroom.cluster.host.supervisor import Supervisor
 from strongroom.cluster.host.written_files import read_settings_file
@@ -24,8 +24,6 @@ from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.parsing import duration_s, path
-
-_T = TypeVar("_T")
 
 DEFAULT_DATA_DIR: Final = Path(get_default_path("/var/lib/strongroom"))
 DEFAULT_RUN_DIR: Final = Path(get_default_path("/run/strongroom"))
@@ -200,7 +198,7 @@ def _read(file: Path) -> dict[str, str]:
         content = tomllib.loads(read_settings_file(file))
     except tomllib.TOMLDecodeError as error:
         raise InvalidRequest(f"{file} is not TOML: {error}") from None
-    except (ValueError, RecursionError):  # for huge numbers and very deep nesting
+    except ValueError, RecursionError:  # for huge numbers and very deep nesting
         raise InvalidRequest(f"{file} is not TOML") from None
     return {key: _text_of(key, value) for key, value in content.items()}
 
@@ -218,7 +216,7 @@ def _text_of(key: str, value: object) -> str:
     raise InvalidRequest(f"setting {key} takes a string; put its value into quotes")
 
 
-def _parse_with_name(key: str, read: Callable[[str], _T], value: str) -> _T:
+def _parse_with_name[T](key: str, read: Callable[[str], T], value: str) -> T:
     """Return `read(value)`, and prefix any error message with `key`, the setting's name."""
     try:
         return read(value)

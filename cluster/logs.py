@@ -47,7 +47,7 @@ def _as_json(event: Mapping[str, object], default: Callable[[object], object]) -
             # from a node must neither end a line nor hide one on a terminal.
             if line.isascii():
                 return line
-    except (UnicodeEncodeError, OverflowError):
+    except UnicodeEncodeError, OverflowError:
         pass  # for example a file name that is not valid UTF-8
     return json.dumps(event, default=default).encode()
 

@@ -72,7 +72,7 @@ def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> L
         state, runtime = Path(os.environ["LAB_STATE"]), Path(os.environ["LAB"])
         layout = Layout(checkout, state, runtime, int(os.environ["LAB_PORT"]))
         running = (state / "env").exists()
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None
     named = ((arguments.directory or state).resolve(), (arguments.runtime or runtime).resolve())
     return layout if running and named == (state, runtime) else None

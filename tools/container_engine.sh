@@ -5,7 +5,7 @@
 #
 #   tools/container_engine.sh COMMAND...
 #   ENGINE_SUITE=forky tools/container_engine.sh COMMAND...     the engine of another Debian: 28.5, not 20.10
-#   SUITE=trixie tools/container_engine.sh COMMAND...           images of another Debian too, with its Python
+#   SUITE=sid tools/container_engine.sh COMMAND...              images of another Debian than forky, with its Python
 #   ENGINE_SUITE=forky ROOTLESS=yes tools/container_engine.sh COMMAND...     a rootless engine; see below
 #
 # COMMAND finds `docker`, `docker-compose`, `dockerd`, `power-cut` and `on-host` on its PATH, and in its environment
@@ -28,8 +28,9 @@
 # variable but BASE_IMAGE, so the compose files have their defaults.
 set -euo pipefail
 
-suite=${SUITE:-bookworm}
-engine_suite=${ENGINE_SUITE:-$suite}
+suite=${SUITE:-forky}
+engine_suite=${ENGINE_SUITE:-bookworm}
+database_suite=bookworm
 kind=rootful
 [[ -z ${ROOTLESS:-} ]] || kind=rootless
 user=1234 # who owns a rootless engine
@@ -364,7 +365,7 @@ programs=bash,coreutils,mount,docker.io,docker-compose,iptables,iproute2
 debian engine "$engine_suite" extract "$programs"
 # With psql, which the manager's image for a hook would otherwise fetch.
 debian base "$suite" minbase python3,python3-venv,ca-certificates,git,nano,procps,postgresql-client
-debian database "$suite" minbase postgresql
+debian database "$database_suite" minbase postgresql
 keep_roots
 say "unpacking the engine"
 mkdir -p "$root"/{proc,sys,dev,run,tmp,mnt,host,var/lib/host,srv/bin,usr/local/bin} "$work/bin"
@@ -391,9 +392,9 @@ say "importing the base images"
 # python:3.x has no bytecode at all. One package without it shows whether the images add it, and slows no test.
 tar --delete --wildcards './usr/lib/python3*/json/__pycache__' <"${roots[base]}" |
     "$work/bin/docker" import - strongroom-base:"$suite" >/dev/null
-"$work/bin/docker" import - strongroom-database:"$suite" <"${roots[database]}" >/dev/null
+"$work/bin/docker" import - strongroom-database:"$database_suite" <"${roots[database]}" >/dev/null
 
-export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite DATABASE_IMAGE=strongroom-database:$suite \
+export PATH=$work/bin:$PATH BASE_IMAGE=strongroom-base:$suite DATABASE_IMAGE=strongroom-database:$database_suite \
     STRONGROOM_ENGINE=$kind STRONGROOM_ENGINE_ROOT=$root STRONGROOM_LAB=$root$lab STRONGROOM_MEMORY=$memory
 start "$@"
 finish

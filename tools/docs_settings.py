@@ -70,7 +70,7 @@ def _table(config: type, texts: dict[str, str]) -> list[str]:
     return ["| setting | default | meaning |", "|---|---|---|", *rows]
 
 
-def _default(field: "dataclasses.Field[object]") -> str:
+def _default(field: dataclasses.Field[object]) -> str:
     match field.default:
         case dataclasses.MISSING:
             return "required"

@@ -4,7 +4,7 @@
 set -euo pipefail
 
 command -v uv >/dev/null || { echo "make lock needs uv: pip install uv" >&2; exit 1; }
-compile=(uv pip compile --quiet --universal --python-version 3.11 --generate-hashes
+compile=(uv pip compile --quiet --universal --python-version "$(<.python-version)" --generate-hashes
     --no-emit-index-url --no-emit-find-links --no-annotate --no-header)
 "${compile[@]}" "$@" pyproject.toml -o requirements.lock
 "${compile[@]}" "$@" pyproject.toml --extra lab --group dev -o requirements-dev.lock

@@ -13,6 +13,11 @@ key=$({ pwd -P; .venv/bin/python -c 'import sys; print(sys.version)'; cat "$lock
 stamp=$venv/.strongroom-$key
 [[ -e $stamp ]] && "$venv/bin/python" -c '' 2>/dev/null && exit 0
 
+pinned=$(<.python-version)
+if [[ $1 == fuzz && ! -e .venv/bin/python$pinned ]]; then
+    echo "the fuzzer atheris has no build for this Python; run: make venv PYTHON=python$pinned" >&2
+    exit 1
+fi
 echo "making $venv" >&2
 .venv/bin/python -m venv --clear --without-pip "$venv"
 .venv/bin/python -m pip --python "$venv" --quiet --disable-pip-version-check \

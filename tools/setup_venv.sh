@@ -21,25 +21,29 @@ say() { printf '%s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 runs() { "$1" -c "$2" 2>/dev/null; } # Python, code
 
-is_recent='import sys; sys.version_info >= (3, 11) or sys.exit(1)'
+is_recent='import sys; sys.version_info >= (3, 14) or sys.exit(1)'
 is_complete='import ctypes, sqlite3, ssl, venv, zlib'
 
 choose_python() {
+    local candidate pinned
     if runs "$venv/bin/python" "$is_recent"; then
         realpath "$venv/bin/python"
-    elif runs /usr/bin/python3 "$is_recent; $is_complete, ensurepip"; then
-        # It is built with optimisation, and the uids of services can run it; neither is true of pyenv's.
-        echo /usr/bin/python3
-    else
-        echo python3
+        return
     fi
+    pinned=python$(<"$scripts/../.python-version")
+    # The system's is built with optimisation, and the uids of services can run it; neither is true of pyenv's.
+    for candidate in "/usr/bin/$pinned" "$pinned" /usr/bin/python3 python3; do
+        # Links are resolved, because one may lead through a home directory.
+        runs "$candidate" "$is_recent; $is_complete, ensurepip, os; print(os.path.realpath(sys.executable))" && return
+    done
+    echo python3
 }
 
 check_python() {
     local advice="name another one with PYTHON=/path/to/python"
-    command -v "$python" >/dev/null || fail "there is no $python; install Python 3.11 or later, or $advice"
+    command -v "$python" >/dev/null || fail "there is no $python; install Python 3.14 or later, or $advice"
     runs "$python" "$is_recent" ||
-        fail "$("$python" --version) is too old: Strongroom needs Python 3.11 or later; $advice"
+        fail "$("$python" --version) is too old: Strongroom needs Python 3.14 or later; $advice"
     runs "$python" "$is_complete" ||
         fail "$python was built without one of the modules ctypes, sqlite3, ssl, venv and zlib; $advice"
 }

@@ -14,8 +14,8 @@ scripts=$(dirname "$0")
 # shellcheck source=tools/packages.sh
 . "$scripts/packages.sh"
 
-suite=bookworm
-python_version=3.11
+suite=forky
+python_version=3.14
 programs=bash,dash,coreutils,python3,python3-venv,libstdc++6
 qemu_suite=${QEMU_SUITE:-trixie}
 cache=${STRONGROOM_TEST_CACHE:-build/cache}

@@ -5,9 +5,9 @@
 #   tools/test_fresh.sh [COMMAND...]     one command instead of the README's
 #   AS=user tools/test_fresh.sh          as an ordinary account with a long name, a long TMPDIR and a space in the clone's path
 #   AS=container tools/test_fresh.sh     as root with Docker's default capabilities, and without user namespaces
-#   SUITE=forky tools/test_fresh.sh      another Debian
-#   SUITE=forky WITH_PYTHON=3.15 ...     with another Python that this suite packages
-#   SUITE=noble MIRROR="deb ADDRESS noble main universe" tools/test_fresh.sh
+#   SUITE=sid tools/test_fresh.sh        another Debian than forky; it must package Python 3.14 or later
+#   WITH_PYTHON=3.15 tools/test_fresh.sh with another Python that this suite packages
+#   SUITE=resolute MIRROR="deb ADDRESS resolute main universe" tools/test_fresh.sh
 #                                        Ubuntu; this machine needs the package ubuntu-keyring
 #
 # It all happens in a mount and pid namespace of its own: mounts and processes left over end with it.
@@ -15,7 +15,7 @@ set -euo pipefail
 
 "$(dirname "$0")/require_linux.sh"
 
-suite=${SUITE:-bookworm}
+suite=${SUITE:-forky}
 cache=${STRONGROOM_TEST_CACHE:-build/cache}/debian-$suite.tar
 max_age_days=7
 rights=${AS:-root}

@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: python:3.11-bookworm
+      image: buildpack-deps:bookworm
       # The tests mount, create namespaces and run a container engine. With cgroup v2, that engine cannot create its
       # cgroups below one that has processes, such as this container's; the host's root cgroup is exempt.
       options: --privileged --init --cgroupns=host
@@ -48,6 +48,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v5 # it reads .python-version
       - uses: actions/cache@v4
         with:
           path: ~/.cache/pip
@@ -63,11 +64,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v5
       - uses: actions/cache/restore@v4
         with:
           path: ~/.cache/pip
           key: ubuntu-${{ hashFiles('requirements*.lock') }}
       - name: Give root the cache; pip uses none that belongs to another account
         run: mkdir -p ~/.cache/pip && sudo cp -r ~/.cache/pip /var/cache/pip
-      - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make lab
+      - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make lab PYTHON="$(command -v python3)"
       - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make test SEED="$SEED" ARGS=tests/main_job

@@ -24,14 +24,13 @@ jobs:
       - run: make audit
 
   part:
-    name: ${{ matrix.part }} (Python ${{ matrix.python }})
+    name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     strategy:
       fail-fast: false
       max-parallel: 12 # a free account runs 20 jobs at once, and pull requests need some
       matrix:
-        python: ["3.11"]
         part:
           - gate
           - variants
@@ -58,17 +57,10 @@ jobs:
           - scale
           - mutants
           - node-model
-        include:
-          - {python: "3.12", part: gate}
-          - {python: "3.13", part: gate}
-          - {python: "3.14", part: gate}
-          - {python: "3.15", part: gate}
     container: # ci.yml has the reasons
-      image: python:${{ matrix.python }}-bookworm
+      image: buildpack-deps:bookworm
       options: --privileged --init --cgroupns=host
       volumes: [/var/tmp]
-    env:
-      PYTHON: python3 # the image's, not Debian's
     steps:
       - uses: actions/checkout@v4
         with:
@@ -87,7 +79,7 @@ jobs:
       - if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.part }}-${{ matrix.python }}
+          name: ${{ matrix.part }}
           path: |
             build/output.log
             build/faults

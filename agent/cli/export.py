@@ -84,7 +84,7 @@ def run(arguments: argparse.Namespace) -> int:
         return _write_value(generation, service, arguments.name)
     except InvalidName as error:
         return fail(error.message, USAGE)
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         message = (
             f"{root} has no files of this service{_fetch_reason(arguments)}; run this as root, and "
             "check --run-dir or --given-root"
@@ -102,7 +102,7 @@ def _fetch_reason(arguments: argparse.Namespace) -> str:
         call(arguments.run_dir / "control.sock", "service", arguments.service)
     except Refused as refusal:
         return f" ({refusal})"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # an export needs no agent
     return ""
 

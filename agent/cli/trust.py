@@ -104,7 +104,7 @@ def _act_as_owner(directory: Path) -> None:
         os.seteuid(found.st_uid)
 
 
-def _install(data: "DataDirectory") -> str | None:
+def _install(data: DataDirectory) -> str | None:
     """Install the node's new key and certificate, which are already in the data directory.
 
     A running agent installs them itself, so this function then only waits for the agent. Returns a

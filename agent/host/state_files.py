@@ -7,7 +7,6 @@ parameter of both functions is the prefix of their log event names.
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -17,10 +16,8 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
-
-def load_state(file: Path, expected: type[T], area: str = "agent") -> T | None:
+def load_state[T](file: Path, expected: type[T], area: str = "agent") -> T | None:
     """Decode the JSON in `file` as the type `expected`; return None if it is unreadable.
 
     A missing file is treated as an empty JSON object.

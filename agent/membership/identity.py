@@ -23,7 +23,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from cryptography import x509
@@ -45,7 +44,6 @@ _HIGHEST_BYTES = 256
 
 The file fits into one disk sector, and can be overwritten in place when the disk is full.
 """
-_Stored = TypeVar("_Stored")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +78,7 @@ class AgentIdentity:
 
     def with_certificate(
         self, key: ec.EllipticCurvePrivateKey, chain: tuple[bytes, ...], bundle: TrustBundle
-    ) -> "AgentIdentity":
+    ) -> AgentIdentity:
         """Return a copy of this identity with a new key, certificate chain and CA bundle.
 
         The certificate must name this node, and must chain to the root CA in `bundle` through a
@@ -287,7 +285,7 @@ class DataDirectory:
             raise
 
 
-def _decode(content: bytes, kind: type[_Stored], path: Path) -> _Stored:
+def _decode[Stored](content: bytes, kind: type[Stored], path: Path) -> Stored:
     try:
         return msgspec.json.decode(content, type=kind)
     except UNDECODABLE:

@@ -273,7 +273,7 @@ def _confirm_membership(
             f"this machine is node {joined.name} ({joined.id.subject}), which was removed from the "
             f"cluster; stop its agent, delete {data.path}, and join again"
         ) from None
-    except (errors.PermissionDenied, errors.Unauthenticated):
+    except errors.PermissionDenied, errors.Unauthenticated:
         raise errors.AlreadyExists(
             f"this machine is node {joined.name} ({joined.id.subject}), which the cluster refuses; "
             f"if `strongroom node ls` lists it, {TRUST_ADVICE}; if it was removed from the "
@@ -281,7 +281,7 @@ def _confirm_membership(
             "services' files, so if it joined after a manager's snapshot or backup, first save "
             f"them: see {errors.REVERTED_PAGE}"
         ) from None
-    except (errors.ClusterError, OSError):
+    except errors.ClusterError, OSError:
         return joined  # no manager refuses it; its agent goes on trying
     return joined
 
@@ -322,7 +322,7 @@ def read_reply(response: api.NodeEnrolment) -> tuple[Reply, TrustBundle]:
         chain = tuple(b64decode(der, validate=True) for der in response["certificate_chain"])
         reply = Reply(chain, tuple(response["managers"]), tuple(response["join_addresses"]))
         bundle = response["bundle"]
-    except (errors.MalformedMessage, ValueError):
+    except errors.MalformedMessage, ValueError:
         raise errors.MalformedMessage(
             "the response cannot be read; check that the address is a manager's join address"
         ) from None

@@ -62,7 +62,7 @@ class ReachedAddresses:
 def _load(file: Path) -> tuple[str, ...]:
     try:
         return (api_address(file.read_text(errors="replace")),)
-    except (OSError, InvalidRequest):
+    except OSError, InvalidRequest:
         return ()
 
 

@@ -57,7 +57,7 @@ class Eraser:
                 self.busy.remove(file)
                 os.close(file)
 
-    def take_over(self, other: "Eraser") -> None:
+    def take_over(self, other: Eraser) -> None:
         """Take over the files that `other` has yet to erase, before `other` is closed."""
         self.busy += other.busy
         other.busy = []

@@ -12,7 +12,7 @@ This module does no IO. Source: docs/design/mounts.md#erasing.
 
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,7 +23,6 @@ _USUAL_LEASE_S: Final = 60.0
 
 It is used only to compare leases, never to expire a file.
 """
-_Leased = TypeVar("_Leased", wire.FileSpec, wire.Inserted)
 
 
 def list_targets(service: wire.ServiceAssignment) -> set[str]:
@@ -110,7 +109,9 @@ def _describe_source(source: wire.FileSpec | wire.Inserted) -> tuple[str, bool, 
     return source.secret_id, source.wipe_on_lease_loss, source.lease_s
 
 
-def _with_lease(source: _Leased, lease: wire.FileSpec | wire.Inserted) -> _Leased:
+def _with_lease[Leased: (wire.FileSpec, wire.Inserted)](
+    source: Leased, lease: wire.FileSpec | wire.Inserted
+) -> Leased:
     if _describe_source(source) == _describe_source(lease):
         return source  # templates share their equal inserts, to save memory
     return replace(source, wipe_on_lease_loss=lease.wipe_on_lease_loss, lease_s=lease.lease_s)

@@ -11,7 +11,6 @@ docs/design/internals.md#after-a-restore.
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -24,7 +23,6 @@ log = structlog.get_logger(__name__)
 
 LapsedFiles = dict[str, tuple[FileSpec, ...]]
 """The files whose lease has ended, by service id."""
-Source = TypeVar("Source", FileSpec, Inserted)
 
 
 def has_lease(file: FileSpec) -> bool:
@@ -34,7 +32,7 @@ def has_lease(file: FileSpec) -> bool:
     )
 
 
-def as_lapsed(source: Source) -> Source:
+def as_lapsed[Source: (FileSpec, Inserted)](source: Source) -> Source:
     """Return a copy of `source` with a lease of zero seconds, so that it is never mounted.
 
     `source` describes either a file or an insert of a template.

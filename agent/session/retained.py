@@ -8,14 +8,11 @@ This module does no IO. Source: docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
 from strongroom.agent.session.lapsed import with_lapsed_inserts
 from strongroom.cluster.protocol import wire
-
-Leased = TypeVar("Leased", wire.FileSpec, wire.Inserted)
 
 
 def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
@@ -97,7 +94,7 @@ def with_former_task_files(
     return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
 
-def _with_lease(
+def _with_lease[Leased: (wire.FileSpec, wire.Inserted)](
     source: Leased, allowed: Mapping[tuple[str, int], wire.FormerTaskVersion]
 ) -> Leased:
     now = allowed.get((source.secret_id, source.version))

@@ -97,7 +97,7 @@ def decode_line(line: bytes) -> Mapping[str, object]:
     """Decode a request that consists of one line of JSON. Raises MalformedMessage."""
     try:
         request = json.loads(line) if line.endswith(b"\n") else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedMessage from None
     if not isinstance(request, dict) or request.get("v") != PROTOCOL_VERSION:
         raise MalformedMessage(f"this agent speaks version {PROTOCOL_VERSION} of the protocol")
@@ -118,7 +118,7 @@ class _PlainGet:
             return None
         try:
             httptools.HttpRequestParser(self).feed_data(head + end)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             return None
         fields = dict(self._headers)
         if (

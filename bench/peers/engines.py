@@ -191,7 +191,7 @@ def _unpack_root(root: Path) -> None:
     subprocess.run(argv, check=True)
 
 
-def _hold_namespace() -> "subprocess.Popen[bytes]":
+def _hold_namespace() -> subprocess.Popen[bytes]:
     """Start a sleeping process that holds a new network namespace open."""
     argv = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "sleep", "infinity"]
     child = subprocess.Popen(argv, stdin=subprocess.DEVNULL)

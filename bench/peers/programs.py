@@ -149,7 +149,7 @@ def _compare_with_baseline(ours: Installation, rounds: int) -> Row:
     export = ["git", "-C", str(ROOT), "archive", targets.EXEC_BASELINE]
     try:
         archive = subprocess.check_output(export)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return Row.missing(targets.EXEC_OVER_BASELINE, "this checkout lacks that commit")
     with tempfile.TemporaryDirectory(prefix="sr-baseline-") as source:
         subprocess.run(["tar", "-xC", source], input=archive, check=True)

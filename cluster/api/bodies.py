@@ -13,7 +13,6 @@ from typing import (
     Annotated,
     Any,
     Final,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -24,8 +23,6 @@ import msgspec
 
 from strongroom.cluster.protocol.api.declaration import Body, Unset
 from strongroom.cluster.protocol.errors import InvalidRequest
-
-T = TypeVar("T")
 
 _CONCRETE: Final[dict[object, Any]] = {Sequence: list, Mapping: dict}
 _WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
@@ -40,7 +37,7 @@ _UNKNOWN: Final = "Object contains unknown field "
 """The start of msgspec's error for an unknown field. The rest may quote a misplaced secret."""
 
 
-def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
+def decode_body[T](content: bytes, declared: type[T], reference: str = "") -> T:
     """Decode a JSON request body into an instance of the class given as `declared`.
 
     Raises InvalidRequest if `content` is not valid for that class. The error message points the
@@ -51,12 +48,12 @@ def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
     except msgspec.ValidationError as error:
         reference = reference or f"{declared.__name__} under `Bodies` in docs/reference/api.md"
         raise InvalidRequest(f"the body {_describe_error(str(error))}; see {reference}") from None
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         raise InvalidRequest("the body is not JSON") from None
     return body
 
 
-def convert_body(content: object, declared: type[T], reference: str = "") -> T:
+def convert_body[T](content: object, declared: type[T], reference: str = "") -> T:
     """Validate and convert a body like `decode_body`, but from JSON that is already parsed."""
     return decode_body(msgspec.json.encode(content), declared, reference)
 

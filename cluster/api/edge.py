@@ -26,7 +26,7 @@ import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from fastapi import Request
@@ -52,10 +52,8 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View, ViewChange
 
-T = TypeVar("T")
 
-
-async def long_poll(
+async def long_poll[T](
     view: View,
     look: Callable[[], T],
     is_over: Callable[[T], bool],
@@ -124,7 +122,7 @@ class Edge:
             return await self.brief_barrier()
         try:
             await self._wait_for_others()
-        except (errors.StorageFull, errors.IntegrityError):
+        except errors.StorageFull, errors.IntegrityError:
             return False
         return True
 

@@ -96,7 +96,7 @@ def description_of(declared: object) -> str:
     return " ".join((declared.__doc__ or "").split())
 
 
-def _describe_operation(operation: Operation[..., object], schemas: "_Schemas") -> Schema:
+def _describe_operation(operation: Operation[..., object], schemas: _Schemas) -> Schema:
     success = {"description": "Success.", **_response_content(operation, schemas)}
     error = {"description": "An error.", "content": {JSON_TYPE: {"schema": schemas.of(Error)}}}
     described: Schema = {
@@ -119,9 +119,7 @@ def _describe_operation(operation: Operation[..., object], schemas: "_Schemas") 
     return {**described, "responses": {**responses, "default": error}}
 
 
-def _describe_parameters(
-    operation: Operation[..., object], schemas: "_Schemas"
-) -> Iterator[Schema]:
+def _describe_parameters(operation: Operation[..., object], schemas: _Schemas) -> Iterator[Schema]:
     for name, hint in operation.types.items():
         yield {
             "name": name,
@@ -132,7 +130,7 @@ def _describe_parameters(
         }
 
 
-def _response_content(operation: Operation[..., object], schemas: "_Schemas") -> Schema:
+def _response_content(operation: Operation[..., object], schemas: _Schemas) -> Schema:
     declared = operation.response
     if declared is None:
         return {}

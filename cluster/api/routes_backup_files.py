@@ -73,12 +73,12 @@ def export_routes(edge: Edge, copies: ExportCopies) -> Router:
     return router
 
 
-def send_file(parts: AsyncGenerator[bytes, None]) -> Response:
+def send_file(parts: AsyncGenerator[bytes]) -> Response:
     """Return a response that sends a file in parts."""
     return Stream(_log_failure(parts), BYTES_TYPE, parts.aclose)
 
 
-async def _log_failure(parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _log_failure(parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Yield the chunks from `parts`, and log and re-raise any ClusterError.
 
     The HTTP status has already been sent, so the client sees only a truncated response.

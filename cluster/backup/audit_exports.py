@@ -63,7 +63,7 @@ def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
     return number
 
 
-def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportPiece, None, None]:
+def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportPiece]:
     """Yield the content of the files in `exports`, in chunks. Blocks, and raises OSError."""
     for export in exports:
         with (directory / export.name).open("rb") as file:

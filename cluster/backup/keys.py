@@ -47,12 +47,12 @@ class RecoveryKey:
     key: SecretBytes
 
     @classmethod
-    def generate(cls, entropy: Entropy) -> "RecoveryKey":
+    def generate(cls, entropy: Entropy) -> RecoveryKey:
         """Return a new random recovery key."""
         return cls(SecretBytes(entropy.token(aead.KEY_SIZE)))
 
     @classmethod
-    def parse(cls, text: SecretBytes) -> "RecoveryKey":
+    def parse(cls, text: SecretBytes) -> RecoveryKey:
         """Parse a recovery key from its text form. Raises InvalidRequest if `text` is invalid."""
         return cls(_TEXT.read(text))
 

@@ -20,7 +20,7 @@ class ListedBackup:
     size: int
     head: Head | None = None
     """The backup's header, or None if it cannot be read."""
-    base: "ListedBackup | None" = None
+    base: ListedBackup | None = None
     """The base of this incremental backup, if that file is in the same directory."""
     problem: str = ""
 

@@ -172,7 +172,7 @@ class OpenBackup:
     """Maps the prefix of a key in the storage engine to the kind of record stored there."""
 
     @classmethod
-    def open(cls, path: Path, key: OpeningKey, *increments: Path) -> "OpenBackup":
+    def open(cls, path: Path, key: OpeningKey, *increments: Path) -> OpenBackup:
         """Open a backup and its increments, without reading the records yet.
 
         Raises:
@@ -186,12 +186,12 @@ class OpenBackup:
         last = read_covers(paths)[-1]
         try:
             return cls.with_root_key(paths, open_root_key(key, last.slots, last.encoded_head))
-        except (errors.PermissionDenied, errors.OpenFailed):
+        except errors.PermissionDenied, errors.OpenFailed:
             check_files(paths)  # the right key does not open a damaged beginning either
             raise
 
     @classmethod
-    def with_root_key(cls, paths: tuple[Path, ...], root_key: SecretBytes) -> "OpenBackup":
+    def with_root_key(cls, paths: tuple[Path, ...], root_key: SecretBytes) -> OpenBackup:
         """Open a backup with the cluster's root key instead of an unlock key or recovery key.
 
         Raises the errors of `open`, except PermissionDenied.
@@ -256,7 +256,7 @@ class OpenBackup:
                 "backup"
             ) from None
 
-    def entries(self) -> Generator[Sealed, None, None]:
+    def entries(self) -> Generator[Sealed]:
         """Yield every record of the backup, and then the audit records in commit order.
 
         Raises IntegrityError if a file was truncated or changed. That error may come only after the
@@ -279,7 +279,7 @@ class OpenBackup:
                 if part.type is PartType.EXPORT:
                     yield decode_export_piece(part)
 
-    def _join_files(self) -> Generator[Sealed, None, None]:
+    def _join_files(self) -> Generator[Sealed]:
         """Yield the combined content of a full backup and its increments.
 
         The records come first, and then the audit records. Each file is therefore read twice.
@@ -313,7 +313,7 @@ class OpenBackup:
                     last_sequences[prefix] = sequence
                     yield self._entry_in(part)
 
-    def _read_newest_records(self) -> Generator[Sealed, None, None]:
+    def _read_newest_records(self) -> Generator[Sealed]:
         """Yield each record that existed when the newest increment was written.
 
         If several of the backup's files contain the record, the newest copy is used.
@@ -406,7 +406,7 @@ class Verification:
         """
         try:
             yield from self._verify()
-        except (errors.IntegrityError, errors.InvalidRequest):
+        except errors.IntegrityError, errors.InvalidRequest:
             check_files(self._backup.paths)  # if only this copy is damaged, another one will do
             raise
 

@@ -127,5 +127,5 @@ def _load_contexts() -> tuple[list[str], str | None]:
     try:
         settings = read_settings()
         return ContextFiles(settings).names(), settings.context
-    except (NotFound, OSError):  # a command that needs the contexts reports that itself
+    except NotFound, OSError:  # a command that needs the contexts reports that itself
         return [], None

@@ -94,7 +94,7 @@ def _local_advice(admin_socket: str) -> str:
 
     try:
         status = send(admin_socket, read_local_status(), timeout_s=_LOCAL_TIMEOUT_S)
-    except (errors.ClusterError, OSError):
+    except errors.ClusterError, OSError:
         return ""
     name, state = status.get("name"), status.get("state")
     if state == "serving":

@@ -37,5 +37,5 @@ def _is_current(connection: Connection, name: str, value: SecretBytes) -> bool:
     body = imports.Comparisons(secrets=compared, nonce=Entropy().token(16))
     try:
         return name in connection.send(imports.compare_values(body=body))["same"]
-    except (errors.InvalidRequest, errors.PermissionDenied, errors.NotFound, errors.Conflict):
+    except errors.InvalidRequest, errors.PermissionDenied, errors.NotFound, errors.Conflict:
         return False

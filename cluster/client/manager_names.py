@@ -16,7 +16,7 @@ _ID: Final = re.compile(r"(?<=manager[/ ])[a-z2-7]{26}\b")
 class ManagerNames:
     """Translates between managers' ids and names. Calls `fetch` once, and only if necessary."""
 
-    def __init__(self, fetch: Callable[[], Sequence["Manager"]]) -> None:
+    def __init__(self, fetch: Callable[[], Sequence[Manager]]) -> None:
         self._fetch = fetch
 
     def insert_names(self, text: str) -> str:
@@ -34,12 +34,12 @@ class ManagerNames:
         return f"manager/{ids[caller]}" if caller in ids else caller
 
     @cached_property
-    def _managers(self) -> Sequence["Manager"]:
+    def _managers(self) -> Sequence[Manager]:
         return self._fetch()
 
     @cached_property
     def _names(self) -> dict[str, str]:
         try:
             return {manager["id"]: manager["name"] for manager in self._managers}
-        except (ClusterError, OSError):  # the audit log must stay readable in a damaged cluster
+        except ClusterError, OSError:  # the audit log must stay readable in a damaged cluster
             return {}

@@ -7,7 +7,6 @@ describes the token, but does not contain it. Nobody has such a token, so it is 
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from typing import TypeVar
 
 from strongroom.cluster.client.credentials import ReservedFile, show_once
 from strongroom.cluster.client.output import ExitCode, print_json, tell
@@ -15,10 +14,8 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api.tokens import OneTimeToken
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
-Issued = TypeVar("Issued", bound=OneTimeToken)
 
-
-def deliver_token(
+def deliver_token[Issued: OneTimeToken](
     args: Namespace,
     create: Callable[[], Issued],
     replace: Callable[[Issued], Issued],

@@ -7,7 +7,7 @@ if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.status import ClusterSummary
 
 
-def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
+def with_delivery_names(entry: AuditLogEntry) -> AuditLogEntry:
     """Return an audit entry with readable names, if the entry records a delivery to a node.
 
     The ids of the node and the delivered secrets are replaced by their names, where known. Other
@@ -24,7 +24,7 @@ def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
     return {**entry, "caller": caller, "detail": ", ".join(objects)}
 
 
-def list_api_addresses(status: "ClusterSummary") -> list[str]:
+def list_api_addresses(status: ClusterSummary) -> list[str]:
     """Return the API addresses of the managers that have joined."""
     joined = (manager for manager in status["managers"] if manager.get("state") != "joining")
     return [manager["api_address"] for manager in joined if manager.get("api_address")]

@@ -42,7 +42,7 @@ class Request:
     """Hex SHA-256 of the public key."""
 
     @classmethod
-    def of(cls, csr: bytes) -> "Request":
+    def of(cls, csr: bytes) -> Request:
         """Parse and verify a DER-encoded certificate signing request, or raise InvalidRequest."""
         public_key = check_csr(csr)
         return cls(public_key, public_key_digest(public_key))

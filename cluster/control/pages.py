@@ -8,7 +8,7 @@ a page reveals nothing about entries that the client may not see.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -37,10 +37,8 @@ _TOO_LONG: Final = (
     "the list is too long for one answer; ask for pages of it with `limit` and `after`"
 )
 
-R = TypeVar("R", bound=Record)
-Entry: TypeAlias = "Mapping[str, object] | msgspec.Raw"
+type Entry = Mapping[str, object] | msgspec.Raw
 """One item of a list response: a mapping, or its JSON if that is already encoded."""
-E = TypeVar("E", bound=Entry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +67,7 @@ WHOLE: Final = Paging()
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[E]):
+class Page[E: Entry]:
     """A whole list, or a page of it."""
 
     entries: list[E]
@@ -82,7 +80,7 @@ class Page(Generic[E]):
         return {"next": self.next} if self.paged else {}
 
 
-def page_of(
+def page_of[R: Record, E: Entry](
     table: Table[R],
     paging: Paging,
     prefix: str,
@@ -106,7 +104,7 @@ def page_of(
     return page_through(found, paging, shown)
 
 
-def page_through(
+def page_through[R: Record, E: Entry](
     found: Iterator[Stored[R]], paging: Paging, shown: Callable[[Stored[R]], E]
 ) -> Page[E]:
     """Return a page with the first records of `found`, each converted by `shown`.
@@ -130,7 +128,7 @@ def page_through(
     return Page(entries, paged=True)
 
 
-def _whole(found: list[Stored[R]], shown: Callable[[Stored[R]], E]) -> list[E]:
+def _whole[R: Record, E: Entry](found: list[Stored[R]], shown: Callable[[Stored[R]], E]) -> list[E]:
     if len(found) > WHOLE_ENTRIES:
         raise InvalidRequest(_TOO_LONG)
     entries = [shown(stored) for stored in found]

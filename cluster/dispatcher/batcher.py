@@ -14,16 +14,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 MAX_CONCURRENT: Final = 2
 """The default number of concurrent batches: one being written, and one being prepared."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class _Request(Generic[T]):
+class _Request[T]:
     item: T
     key: Hashable
     touches: frozenset[str]
@@ -31,7 +29,7 @@ class _Request(Generic[T]):
 
 
 @dataclass(slots=True)
-class Batcher(Generic[T]):
+class Batcher[T]:
     """Queues items and passes them to the function `work` in batches.
 
     `work` returns an error or None for each item of a batch. If `work` raises an exception, all

@@ -29,7 +29,7 @@ Timeouts use the event loop's clock.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc.aio
 
@@ -48,8 +48,6 @@ A committed transaction has `APPLIED` instead.
 READ_GIVE_UP_S: Final = 5.0
 RETRY_S: Final = (0.02, 0.1)
 """The range, in seconds, of the random delay before a request to etcd is retried."""
-
-Result = TypeVar("Result")
 
 
 def build_transaction(
@@ -220,7 +218,7 @@ class EtcdCalls:
             return interface.OutcomeUnknown(error.message)
 
     async def _send_once(
-        self, build: Callable[[int], pb.TxnRequest], attempts: "_Attempts"
+        self, build: Callable[[int], pb.TxnRequest], attempts: _Attempts
     ) -> pb.TxnResponse | None:
         """Send the transaction from `build` to etcd once, and return the reply.
 
@@ -248,7 +246,7 @@ class EtcdCalls:
         return None
 
     async def _find_outcome_when_full(
-        self, request_id: bytes, attempts: "_Attempts"
+        self, request_id: bytes, attempts: _Attempts
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Return the outcome of a transaction for which etcd said "database space exceeded".
 
@@ -270,7 +268,7 @@ class EtcdCalls:
     async def _pause(self) -> None:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
 
-    async def retry(self, ask: Callable[[], Awaitable[Result]]) -> Result:
+    async def retry[Result](self, ask: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat a read from etcd until it gets a reply, for at most `READ_GIVE_UP_S` seconds.
 
         The function `ask` performs the read. A timeout raises NoQuorum if the local member was

@@ -20,7 +20,7 @@ import enum
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -113,12 +113,8 @@ def entry_of(kv: pb.KeyValue) -> Entry:
     return Entry(kv.key[1:], kv.value, kv.create_revision, kv.mod_revision)
 
 
-Request = TypeVar("Request", bound=Message)
-Reply = TypeVar("Reply", bound=Message)
-
-
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Request, Reply]):
+class Method[Request: Message, Reply: Message]:
     """One of etcd's RPCs: service path, request type and reply type."""
 
     path: str
@@ -158,7 +154,7 @@ class EtcdChannel:
         """
         self.closed = False
 
-    async def ask(
+    async def ask[Request: Message, Reply: Message](
         self, method: Method[Request, Reply], request: Request, *, timeout_s: float | None = None
     ) -> Reply:
         """Send a request to etcd and return the reply.
@@ -167,9 +163,9 @@ class EtcdChannel:
         """
         return await self.reply(self.begin(method, request, timeout_s=timeout_s))
 
-    def begin(
+    def begin[Request: Message, Reply: Message](
         self, method: Method[Request, Reply], request: Request, *, timeout_s: float | None = None
-    ) -> "grpc.aio.UnaryUnaryCall[Request, Reply]":
+    ) -> grpc.aio.UnaryUnaryCall[Request, Reply]:
         """Send a request to etcd without waiting, and return the call to pass to `reply`.
 
         Raises Unavailable if the channel is closed.
@@ -184,7 +180,9 @@ class EtcdChannel:
         call: grpc.aio.UnaryUnaryCall[Request, Reply] = send(request, timeout=timeout_s)
         return call
 
-    async def reply(self, call: "grpc.aio.UnaryUnaryCall[Request, Reply]") -> Reply:
+    async def reply[Request: Message, Reply: Message](
+        self, call: grpc.aio.UnaryUnaryCall[Request, Reply]
+    ) -> Reply:
         """Wait for etcd's reply to `call`, and return it.
 
         Raises AioRpcError, or Unavailable if the channel is closed.
@@ -198,9 +196,9 @@ class EtcdChannel:
                 self.check_open()
             raise
 
-    def stream(
+    def stream[Request: Message, Reply: Message](
         self, method: Method[Request, Reply], *, needs_leader: bool
-    ) -> "grpc.aio.StreamStreamCall[Request, Reply]":
+    ) -> grpc.aio.StreamStreamCall[Request, Reply]:
         """Open a bidirectional gRPC stream to etcd.
 
         If `needs_leader` is true, the stream ends when the etcd member has no leader.
@@ -232,7 +230,7 @@ class NewTerm(Exception):  # noqa: N818  # an event, caught by the sender
 class _Outstanding:
     """A request without a reply yet."""
 
-    call: "grpc.aio.UnaryUnaryCall[Any, Any]"
+    call: grpc.aio.UnaryUnaryCall[Any, Any]
     term: int
     """The newest known Raft term (election number) when the request was sent.
 
@@ -255,7 +253,9 @@ class TermWatch:
         self.term = 0
         """The newest Raft term that is known to have a leader, or 0 if none is known yet."""
 
-    async def ask(self, method: Method[Request, Reply], request: Request) -> Reply:
+    async def ask[Request: Message, Reply: Message](
+        self, method: Method[Request, Reply], request: Request
+    ) -> Reply:
         """Send a request to etcd and return the reply.
 
         Raises NewTerm if the leader changed, in which case the request should be sent again. Raises
@@ -297,7 +297,7 @@ class TermWatch:
     async def _fetch_term(self) -> None:
         try:
             status = await self._channel.ask(STATUS, pb.StatusRequest(), timeout_s=STATUS_S)
-        except (grpc.aio.AioRpcError, Unavailable):
+        except grpc.aio.AioRpcError, Unavailable:
             return
         # During an election the term rises too, but there is no leader yet to send to.
         if status.leader:

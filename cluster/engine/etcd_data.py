@@ -61,7 +61,7 @@ def load_stored_cluster(data_dir: Path) -> StoredCluster:
     try:
         with (data_dir / DATABASE).open("rb") as file:
             return read_stored_cluster(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return StoredCluster()
 
 
@@ -75,7 +75,7 @@ def read_stored_cluster(file: BinaryIO) -> StoredCluster:
             str(member.get("name", "")): member["peerURLs"][0].removeprefix("https://")
             for member in members
         }
-    except (struct.error, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except struct.error, ValueError, LookupError, TypeError, AttributeError, RecursionError:
         raise ValueError("etcd's database cannot be read") from None
     return StoredCluster(parse_cluster_version(version), peers)
 

@@ -205,7 +205,7 @@ class EtcdDuty:
             async with asyncio.timeout(min(left_s, CALL_S)):
                 await call.write(pb.LeaseKeepAliveRequest(ID=self._lease))
                 reply = await call.read()
-        except (TimeoutError, grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except TimeoutError, grpc.aio.AioRpcError, asyncio.InvalidStateError:
             return None
         finally:
             with contextlib.suppress(asyncio.InvalidStateError):

@@ -82,7 +82,7 @@ def _fetch(
             connection.request("GET", path)
             response = connection.getresponse()
             content = response.read(MAX_RESPONSE_BYTES)
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         raise Unavailable(_NO_RESPONSE) from None
     return content if response.status == _OK else None, response.getheader(CLUSTER_HEADER, "")
 
@@ -99,5 +99,5 @@ def parse_view(content: bytes, cluster_id: str = "") -> PeerView:
             tuple(address for address, member in members.items() if not member.get("isLearner")),
             {address: str(member.get("name", "")) for address, member in members.items()},
         )
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         raise ValueError("the answer does not list members") from None

@@ -185,7 +185,7 @@ class PeerRelay:
         try:
             async with asyncio.timeout(CONNECT_S):
                 reader, writer = await asyncio.open_connection(host, port, ssl=self._client)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return None
         hosts = [value for _, value in writer.get_extra_info("peercert")["subjectAltName"]]
         # A new member has no name yet, and the certificates of 0.4.0 name no member.

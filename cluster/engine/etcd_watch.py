@@ -41,7 +41,7 @@ class StreamEnded(ConnectionError):  # noqa: N818  # caught by the loop below
 
 async def watch(
     channel: EtcdChannel, prefix: bytes, from_revision: int
-) -> AsyncGenerator[WatchBatch, None]:
+) -> AsyncGenerator[WatchBatch]:
     """Yield the changes to keys that start with `prefix`, one batch per revision.
 
     The changes start at `from_revision`. `prefix` must begin with a namespace byte, such as
@@ -69,7 +69,7 @@ async def watch(
 
 async def _follow_stream(
     channel: EtcdChannel, prefix: bytes, from_revision: int
-) -> AsyncGenerator[WatchBatch, None]:
+) -> AsyncGenerator[WatchBatch]:
     """Open one etcd watch stream, and yield its changes by revision until the stream fails."""
     call = channel.stream(WATCH, needs_leader=True)
     silence = _Silence(call)
@@ -102,7 +102,7 @@ class _Silence:
     One timer serves many reads, which is cheaper than a timeout for each read.
     """
 
-    def __init__(self, call: "grpc.aio.StreamStreamCall[Any, Any]") -> None:
+    def __init__(self, call: grpc.aio.StreamStreamCall[Any, Any]) -> None:
         self._call = call
         self._loop = asyncio.get_running_loop()
         self._since_s: float | None = None
@@ -144,7 +144,7 @@ def _build_watch_request(prefix: bytes, from_revision: int) -> pb.WatchRequest:
 
 
 async def _ask_for_progress(
-    call: "grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]",
+    call: grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse],
 ) -> None:
     """Ping etcd periodically on the watch stream, so that even an idle stream gets replies.
 
@@ -160,7 +160,7 @@ async def _ask_for_progress(
 
 async def _read_reply(
     channel: EtcdChannel,
-    call: "grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]",
+    call: grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse],
     silence: _Silence,
 ) -> pb.WatchResponse:
     silence.begin_read()

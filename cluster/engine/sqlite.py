@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from sqlite3 import sqlite_version
-from typing import Self, TypeVar
+from typing import Self
 
 import structlog
 
@@ -25,7 +25,6 @@ from strongroom.cluster.protocol.errors import InvalidRequest, StorageFull, Unav
 
 log = structlog.get_logger()
 
-Result = TypeVar("Result")
 
 QUOTA_BYTES = 1 << 30
 RECHECK_S = 30.0
@@ -75,7 +74,7 @@ class SqliteEngine:
             raise
         return cls(file, clock)
 
-    async def _write(self, work: Callable[[], Result]) -> Result:
+    async def _write[Result](self, work: Callable[[], Result]) -> Result:
         """Call the function `work` in the writer thread, and return its result.
 
         If `work` changes the store, waiting watches and campaigns are woken. That happens even if
@@ -95,11 +94,11 @@ class SqliteEngine:
 
         return await loop.run_in_executor(self._write_thread, work_and_wake)
 
-    async def _read(self, work: Callable[[], Result]) -> Result:
+    async def _read[Result](self, work: Callable[[], Result]) -> Result:
         self._check_open()
         return await asyncio.get_running_loop().run_in_executor(self._read_thread, work)
 
-    async def _change(self, work: Callable[[], Result]) -> Result:
+    async def _change[Result](self, work: Callable[[], Result]) -> Result:
         """Call the function `work` in the writer thread, and return its result.
 
         Raises Unavailable if the disk fails or another program has locked the database. `work` must
@@ -238,7 +237,7 @@ class SqliteEngine:
                 return duty
             await self._wait(changed)
 
-    async def give_up(self, duty: "_Duty") -> None:
+    async def give_up(self, duty: _Duty) -> None:
         """Release `duty`: delete its row, and wake the campaigns that wait for the duty.
 
         A row that stayed behind would block the duty until the manager restarts. So if another

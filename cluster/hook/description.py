@@ -23,7 +23,7 @@ def read_fields(description: Path) -> dict[str, str]:
     """Parse a hook's TOML configuration file. Raises HookFailed if it is invalid or unsafe."""
     try:
         content = tomllib.loads(read_text(description, description.name))
-    except (ValueError, RecursionError):  # tomllib raises more than its own error
+    except ValueError, RecursionError:  # tomllib raises more than its own error
         raise HookFailed(f"{description.name} is not TOML") from None
     if not all(isinstance(value, str) and value.isprintable() for value in content.values()):
         raise HookFailed(f"every field of {description.name} takes a string of one line")

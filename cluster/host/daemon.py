@@ -9,7 +9,7 @@ import asyncio
 import signal
 from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, AnyStr, Generic
+from typing import IO, AnyStr
 
 
 def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
@@ -28,7 +28,7 @@ def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
     return stop
 
 
-class LogStream(Generic[AnyStr]):
+class LogStream[AnyStr: (bytes, str)]:
     """Wraps a log stream, and ignores write errors.
 
     A daemon must continue to run after its terminal has been closed.

@@ -37,7 +37,7 @@ class Supervisor:
         self._watchdog_s = watchdog_s
 
     @classmethod
-    def of(cls, environment: MutableMapping[str, str]) -> "Supervisor":
+    def of(cls, environment: MutableMapping[str, str]) -> Supervisor:
         """Create a `Supervisor` from systemd's NOTIFY_SOCKET and WATCHDOG_* variables.
 
         The variables are removed from `environment`, so that child processes cannot send

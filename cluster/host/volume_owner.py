@@ -50,7 +50,7 @@ def refuse_foreign_volumes(run_dir: Path, node_id: str = "") -> None:
     """
     try:
         place, owner_id = (run_dir / _NOTE).read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     if place not in _OWNERS or place == _find_place(run_dir) or owner_id == node_id:
         return

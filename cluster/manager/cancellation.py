@@ -2,12 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def finish_if_cancelled(work: Awaitable[T]) -> T:
+async def finish_if_cancelled[T](work: Awaitable[T]) -> T:
     """Return the result of `work`. A cancellation takes effect only once `work` has ended."""
     task = asyncio.ensure_future(work)
     try:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self, TypeVar, cast
+from typing import Self, cast
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.manager_interfaces import StatusSource
@@ -24,8 +24,6 @@ from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import InvalidRequest
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class ManagerParts:
@@ -40,7 +38,7 @@ class ManagerParts:
     """Returns the manager's TLS certificate. Raises Locked if it is not available yet."""
     _created: dict[object, object] = field(default_factory=dict)
 
-    def create_once(self, create: Callable[[Self], T]) -> T:
+    def create_once[T](self, create: Callable[[Self], T]) -> T:
         """Return `create(self)`, and cache the result for later calls with the same `create`.
 
         This lets several routers of a feature share one object.

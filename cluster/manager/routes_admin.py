@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _FAILED: Final = "admin.failed"
 
 
-def routes(admin: "Lifecycle") -> Router:
+def routes(admin: Lifecycle) -> Router:
     """Return the routes of the admin socket."""
     router = Router()
     router.anonymous(api.read_local_status)(admin.status)

@@ -131,7 +131,7 @@ class Writability:
         try:
             async with asyncio.timeout(WRITE_TEST_S):
                 status = await self.engine.status()
-        except (TimeoutError, ClusterError):
+        except TimeoutError, ClusterError:
             return False
         return bool(status.leader) or status.kind == "sqlite"
 
@@ -184,7 +184,7 @@ class Writability:
             async with asyncio.timeout(SLOW_WRITE_S):
                 await self.store.barrier()
                 return await asyncio.to_thread(_has_room, self.directory)
-        except (TimeoutError, ClusterError, OSError):
+        except TimeoutError, ClusterError, OSError:
             return False  # the write finds the reason
 
 

@@ -58,7 +58,7 @@ def read_authorities(content: bytes, what: str) -> str:
         authorities = _read_der(content) if is_der else _read_pem(content)
         if authorities:
             tls_context(authorities)
-    except (ValueError, InvalidRequest):
+    except ValueError, InvalidRequest:
         raise InvalidRequest(f"{what} is damaged or in another format; {_ADVICE}") from None
     if not authorities:
         raise InvalidRequest(f"{what} holds no certificate; {_ADVICE}")
@@ -82,7 +82,7 @@ def tls_context(authorities: str) -> ssl.SSLContext:
         # `cadata` would skip certificates in OpenSSL's form.
         with memory_file_with("authorities", authorities.encode()) as descriptor:
             context.load_verify_locations(cafile=f"/proc/self/fd/{descriptor}")
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise InvalidRequest(f"the CA certificates cannot be read; {_ADVICE}") from None
     return context
 
@@ -97,7 +97,7 @@ def mark_trust_anchors(authorities: str) -> bytes:
     context = tls_context(authorities)
     try:
         descriptions = context.get_ca_certs()
-    except (ssl.SSLError, ValueError):  # a name that is not text; whole chains still work
+    except ssl.SSLError, ValueError:  # a name that is not text; whole chains still work
         return authorities.encode()
     described = dict(zip(context.get_ca_certs(binary_form=True), descriptions, strict=True))
     subjects = [fields["subject"] for fields in described.values()]
@@ -145,7 +145,7 @@ def _read_der(der: bytes) -> str:
                 certificates = pkcs7.load_der_pkcs7_certificates(der)
             else:
                 certificates = [x509.load_der_x509_certificate(der)]
-    except (InternalError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except InternalError, UnsupportedAlgorithm, x509.InvalidVersion:
         raise ValueError("not certificates") from None
     return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 

@@ -12,7 +12,7 @@ import base64
 import hashlib
 import json
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from cryptography.exceptions import InvalidSignature
@@ -25,8 +25,6 @@ from strongroom.cluster.pki.signing_keys import SigningKey
 from strongroom.cluster.protocol.errors import ForeignSignature, MalformedSignature
 from strongroom.cluster.protocol.image_digests import is_digest
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-
-T = TypeVar("T")
 
 MEDIA_TYPE: Final = "application/vnd.dev.sigstore.bundle.v0.3+json"
 PAYLOAD_TYPE: Final = "application/vnd.in-toto+json"
@@ -139,7 +137,7 @@ def _check_statement_types(statement: _Statement) -> None:
         raise MalformedSignature(f"the signed statement has an unknown type; {_HOW}")
 
 
-def _decode(data: bytes, shape: type[T]) -> T:
+def _decode[T](data: bytes, shape: type[T]) -> T:
     try:
         return msgspec.convert(json.loads(data.decode(), object_pairs_hook=_unique_fields), shape)
     except (*UNDECODABLE, ValueError):

@@ -40,13 +40,13 @@ class JoinToken:
     """The secret part of the join token: 32 random bytes that authenticate the token's holder."""
 
     @classmethod
-    def new(cls, root_digest: str, entropy: Entropy) -> "JoinToken":
+    def new(cls, root_digest: str, entropy: Entropy) -> JoinToken:
         """Generate a join token for the cluster whose root certificate has `root_digest`."""
         token_id = TokenId(entropy.id())
         return cls(root_digest, token_id, SecretBytes(entropy.token(SECRET_SIZE)))
 
     @classmethod
-    def parse(cls, text: str) -> "JoinToken":
+    def parse(cls, text: str) -> JoinToken:
         """Parse a join token, ignoring surrounding whitespace, or raise MalformedJoinToken.
 
         Base32 allows several spellings of the same bytes. Only the spelling that `format` produces
@@ -62,7 +62,7 @@ class JoinToken:
         return token
 
     @classmethod
-    def read(cls, text: SecretBytes) -> "JoinToken":
+    def read(cls, text: SecretBytes) -> JoinToken:
         """Parse a join token from bytes that were read from a file or standard input."""
         return cls.parse(decode_text(text.reveal(), "the token"))
 

@@ -123,7 +123,7 @@ class NodeKeys:
     @classmethod
     def generate(
         cls, node_id: str, suites: Iterable[EnvelopeSuite] = tuple(EnvelopeSuite)
-    ) -> "NodeKeys":
+    ) -> NodeKeys:
         """Generate a key pair for each of `suites` that the `cryptography` package supports."""
         made = {suite: _new_pair(suite) for suite in suites}
         return cls(node_id, {suite: pair for suite, pair in made.items() if pair is not None})
@@ -160,7 +160,7 @@ class NodeKeys:
             key = _make_hpke_suite(suite).decrypt(
                 value.sealed_key, self._pairs[suite].private, info
             )
-        except (InvalidTag, ValueError, KeyError):
+        except InvalidTag, ValueError, KeyError:
             raise OpenFailed from None
         return SecretBytes(key)
 
@@ -176,7 +176,7 @@ class Recipient:
         self._context = _encode_context(suite, node_id, session_id)
 
     @classmethod
-    def choose(cls, offered: Iterable[EnvelopeKey], node_id: str, session_id: str) -> "Recipient":
+    def choose(cls, offered: Iterable[EnvelopeKey], node_id: str, session_id: str) -> Recipient:
         """Return a `Recipient` for the strongest supported public key in `offered`.
 
         Raises InvalidRequest if no key is usable, because secret values are never sent without this
@@ -225,7 +225,7 @@ def _open(message_key: SecretBytes, value: SealedValue) -> SecretBytes:
         cipher = AESGCM(message_key.reveal())
         associated = _encode_version(value.secret_id, value.version)
         return SecretBytes(cipher.decrypt(_encode_nonce(value.index), value.sealed, associated))
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise OpenFailed from None
 
 
@@ -272,5 +272,5 @@ def _read_public_key(suite: EnvelopeSuite, raw: bytes) -> _PublicKey | None:
             return x25519 if len(raw) == _X25519_SIZE else None
         mlkem = MLKEM768PublicKey.from_public_bytes(raw[:-_X25519_SIZE])
         return hpke.MLKEM768X25519PublicKey(mlkem, x25519)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return None

@@ -162,7 +162,7 @@ def key_id_of(authority_der: bytes) -> str:
     return extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex()
 
 
-def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
+def _read_leaf_identity(leaf: x509.Certificate) -> SpiffeId:
     """Return the SPIFFE id in the client certificate `leaf`.
 
     Raises InvalidRequest or an exception in `csr.UNREADABLE` if `leaf` is not a valid client

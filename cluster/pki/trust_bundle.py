@@ -19,7 +19,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import msgspec
 from cryptography import x509
@@ -40,8 +40,6 @@ FORMAT = 1
 CERTIFICATES_LIMIT = 8
 """The maximum number of certificates per type of CA in a trust bundle. A CA rotation needs two."""
 TIMEOUT_S: Final = 30.0
-
-R = TypeVar("R")
 
 
 class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
@@ -172,7 +170,7 @@ class ProvenCluster:
         order = sorted(addresses, key=lambda address: address not in reached)
         return cls(order, bundle.trust_domain(root_digest), bundle)
 
-    def send(
+    def send[R](
         self,
         request: ApiRequest[R],
         headers: Mapping[str, str] | None = None,
@@ -195,7 +193,7 @@ class ProvenCluster:
                     return self._send_to_each(Failover(self.addresses), request, headers)
             raise
 
-    def _send_to_each(
+    def _send_to_each[R](
         self, failover: Failover, request: ApiRequest[R], headers: Mapping[str, str] | None
     ) -> R:
         failures = list[errors.Unavailable]()
@@ -212,7 +210,7 @@ class ProvenCluster:
                 # If any attempt may have taken effect, the caller has to know that.
                 raise max(failures, key=lambda failure: isinstance(failure, errors.OutcomeUnknown))
 
-    def _send_once(
+    def _send_once[R](
         self, failover: Failover, request: ApiRequest[R], headers: Mapping[str, str] | None
     ) -> R:
         body = request.encode_body()

@@ -52,7 +52,7 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @classmethod
-    def parse(cls, text: str, default_port: int) -> "Address":
+    def parse(cls, text: str, default_port: int) -> Address:
         """Parse `text` of the form `HOST[:PORT]`. An IPv6 host must be in brackets."""
         if "://" in text:
             raise InvalidRequest("an address is HOST or HOST:PORT, without https:// before it")

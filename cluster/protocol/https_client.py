@@ -214,7 +214,7 @@ class ResponseParser:
         self._idle += len(data)
         try:
             self._parser.feed_data(data)
-        except (HttpParserError, HttpParserUpgrade):
+        except HttpParserError, HttpParserUpgrade:
             # Data after a complete response is ignored.
             if not self.done:
                 raise BrokenResponse from None
@@ -471,7 +471,7 @@ class _Exchange:
         try:
             self._socket.settimeout(self._wait.left_s())
             self._socket.sendall(content)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             # The server may have responded before it read everything: its response is read next.
             return
         except OSError as error:

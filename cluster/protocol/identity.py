@@ -61,7 +61,7 @@ class SpiffeId(_Parts):
         return f"spiffe://{self.trust_domain}/{self.kind}/{self.subject}"
 
     @classmethod
-    def parse(cls, uri: str) -> "SpiffeId":
+    def parse(cls, uri: str) -> SpiffeId:
         """Parse the SPIFFE id `uri`, or raise InvalidRequest.
 
         Only the exact form is accepted; paths such as `a/../b` are not normalised. Another SPIFFE
@@ -106,7 +106,7 @@ def manager_identity(certificate: Mapping[str, object] | None, trust_domain: str
     try:
         (uri,) = uris
         identity = SpiffeId.parse(uri)
-    except (ValueError, InvalidRequest):
+    except ValueError, InvalidRequest:
         raise PermissionDenied(
             "the server's certificate has no identity of this cluster; check the address"
         ) from None

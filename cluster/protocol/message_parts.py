@@ -10,13 +10,11 @@ Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from strongroom.cluster.protocol import wire
-
-T = TypeVar("T")
 
 PART_BYTES: Final = 256 * 1024
 """The maximum size of one part of a split Snapshot, Delta or Ack.
@@ -95,7 +93,9 @@ def split_inventory(
     ]
 
 
-def _group(items: Iterable[T], size_of: Callable[[T], int], limit: int) -> Iterator[tuple[T, ...]]:
+def _group[T](
+    items: Iterable[T], size_of: Callable[[T], int], limit: int
+) -> Iterator[tuple[T, ...]]:
     """Yield `items` in order, in groups whose total `size_of` is at most `limit`.
 
     An item above `limit` forms its own group. If `items` is empty, one empty group is yielded.

@@ -49,7 +49,7 @@ def error_of(status: int, body: bytes) -> ClusterError | None:
         return MalformedMessage("the answer is a redirect; check the names and the address")
     try:
         content = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         content = None
     if not isinstance(content, dict):
         content = {}
@@ -71,7 +71,7 @@ def parse(body: bytes) -> dict[str, object]:
     """Parse `body` as a JSON object, or raise MalformedMessage."""
     try:
         content = json.loads(body) if body else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         content = None
     if not isinstance(content, dict):
         raise MalformedMessage(
@@ -87,7 +87,7 @@ def parse_line(line: bytes, what: str) -> dict[str, object]:
     """
     try:
         content = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         content = None
     if not isinstance(content, dict):
         raise MalformedMessage(

@@ -248,7 +248,7 @@ def hpke_open(private_key: SecretBytes, purpose: str, context: bytes, sealed: by
     recipient = X25519PrivateKey.from_private_bytes(private_key.reveal())
     try:
         return SecretBytes(HPKE_SUITE.decrypt(sealed, recipient, _hpke_info(purpose, context)))
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise OpenFailed from None
 
 

@@ -118,12 +118,12 @@ class UnlockKey:
             raise errors.InvariantViolation("an unlock key has 32 bytes")
 
     @classmethod
-    def generate(cls, entropy: Entropy) -> "UnlockKey":
+    def generate(cls, entropy: Entropy) -> UnlockKey:
         """Generate a new random unlock key."""
         return cls(SecretBytes(entropy.token(aead.KEY_SIZE)))
 
     @classmethod
-    def parse(cls, text: SecretBytes) -> "UnlockKey":
+    def parse(cls, text: SecretBytes) -> UnlockKey:
         """Parse an unlock key from its text form. Raises InvalidRequest if `text` is malformed."""
         return cls(_TEXT.read(text))
 
@@ -185,7 +185,7 @@ class SealFileContents:
         """The manager's identity."""
         return SpiffeId(self.trust_domain, Kind.MANAGER, self.manager_id)
 
-    def with_root_key(self, root_key: SecretBytes) -> "SealFileContents":
+    def with_root_key(self, root_key: SecretBytes) -> SealFileContents:
         """Return these seal file contents with `root_key` as the current root key.
 
         If this changes the root key, `next_root_key` is cleared, because the rotation is complete.
@@ -217,7 +217,7 @@ class SealKey:
             offline_key.id_text(slot[: offline_key.ID_SIZE]) for slot in _split_slots(self.start)
         )
 
-    def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
+    def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> SealKey:
         """Return a new `SealKey` that only the unlock keys described by `halves` can decrypt.
 
         The seal key is replaced, because the holder of a removed unlock key might know it.

@@ -82,7 +82,7 @@ class ChainHead:
             writes=writes,
         )
 
-    def after(self, record: audit.AuditRecord) -> "ChainHead":
+    def after(self, record: audit.AuditRecord) -> ChainHead:
         """Return the chain's head after `record` was committed.
 
         Raises AuditChainBroken if `record` does not continue the chain.
@@ -182,7 +182,7 @@ async def _fetch_sealed_records(
     stream: str,
     behind: int,
     up_to: int,
-) -> AsyncGenerator[Entry, None]:
+) -> AsyncGenerator[Entry]:
     prefix, after = keyring.stream_prefix(stream), keyring.stream_key(stream, behind)
     while True:
         page = await list_page(prefix, after=after)

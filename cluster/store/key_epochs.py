@@ -185,7 +185,7 @@ def _seal_first_state(keyring: Keyring, record: Record, entropy: Entropy) -> int
     return interface.Put(key, sealed)
 
 
-async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]:
+async def reseal(store: SealedStore, batch: int = BATCH) -> AsyncIterator[int]:
     """Re-encrypt with the newest key all records that still use an older key.
 
     Yields the number of records done so far after each batch. The work can be stopped and restarted
@@ -205,7 +205,7 @@ async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]
             yield done
 
 
-def count_older(store: "SealedStore", epoch: int | None = None) -> int:
+def count_older(store: SealedStore, epoch: int | None = None) -> int:
     """Return how many records and secret values use a key epoch other than `epoch`.
 
     `epoch` defaults to the current key epoch.
@@ -214,7 +214,7 @@ def count_older(store: "SealedStore", epoch: int | None = None) -> int:
     return sum(used != wanted for used in _list_epochs(store.view))
 
 
-async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
+async def epochs_in_use(store: SealedStore) -> frozenset[int]:
     """Return the current key epoch and every key epoch that still encrypts stored data.
 
     Stored data includes records, secret values and audit records.
@@ -242,7 +242,7 @@ def _list_epochs(view: View) -> Iterator[int]:
     yield from (row.epoch for row in view.secret_values.rows.values())
 
 
-async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, ...] = ()) -> int:
+async def drop_epoch(store: SealedStore, epoch: int, audit: tuple[AuditEntry, ...] = ()) -> int:
     """Remove the encryption key of `epoch` from the keyring, and return the write's revision.
 
     Raises Conflict if stored data still uses that key. This check has no race: a new write succeeds
@@ -256,7 +256,7 @@ async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, 
     return await store.replace_keyring(store.keyring.without_epoch(epoch), audit)
 
 
-def _find_older_records(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
+def _find_older_records(store: SealedStore) -> Iterator[tuple[Kind, str]]:
     """Yield the kind and id of each record that is encrypted with an old key epoch.
 
     It is safe to change the view during the iteration.
@@ -273,7 +273,7 @@ def _find_older_records(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
             yield Kind.SECRET_VALUE, store.open_row(key, row).id
 
 
-def _decide_resealing(store: "SealedStore", kind: Kind, record_id: str, view: View) -> Write | None:
+def _decide_resealing(store: SealedStore, kind: Kind, record_id: str, view: View) -> Write | None:
     """Return a write that re-encrypts a record with the current key epoch.
 
     Returns None if the record was removed or already uses that epoch.

@@ -178,7 +178,7 @@ class StoreCopy:
                     yield done
         yield done
 
-    async def _build_batches(self) -> AsyncGenerator[list[interface.Operation], None]:
+    async def _build_batches(self) -> AsyncGenerator[list[interface.Operation]]:
         """Re-encrypt all source records, and yield them in batches that each fit a transaction."""
         batch: list[interface.Operation] = []
         size = 0

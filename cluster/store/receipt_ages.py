@@ -14,7 +14,7 @@ This module does no I/O.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records import deliveries
@@ -25,7 +25,6 @@ HOUR_S: Final = 3_600.0
 
 _Group = dict[str, Stored[Record]]
 """A group of records that contain receipts, keyed by record id."""
-K = TypeVar("K")
 
 
 class ReceiptAges:
@@ -111,7 +110,7 @@ def _hour_of(at: float) -> float:
     return at // HOUR_S * HOUR_S
 
 
-def _discard(groups: defaultdict[K, _Group], key: K, record_id: str) -> None:
+def _discard[K](groups: defaultdict[K, _Group], key: K, record_id: str) -> None:
     groups[key].pop(record_id, None)
     if not groups[key]:
         del groups[key]

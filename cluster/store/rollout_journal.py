@@ -69,7 +69,10 @@ def changed_places(
 
     Comparing with `is` is enough: an unchanged target remains the same object at the same index.
     """
-    return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
+    return [
+        *compress(count(), map(is_not, before, after, strict=False)),
+        *range(len(before), len(after)),
+    ]
 
 
 def with_step(

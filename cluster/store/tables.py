@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import groupby
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -145,18 +145,15 @@ def name_of(record: Record) -> str:
 EVERYTHING: Final[Sequence[Mapping[str, str]]] = ({},)
 """A label filter that matches all records; the default for `scopes` in `Table.by_name`."""
 
-R = TypeVar("R", bound=Record)
-R_co = TypeVar("R_co", bound=Record, covariant=True)
 
-
-class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
+class Stored[R: Record](msgspec.Struct, frozen=True, gc=False):
     """A record with the revision at which it was last written.
 
     Pass this object to a step such as `Replace`, so that the write fails if the record has changed
     since that revision.
     """
 
-    record: R_co
+    record: R
     generation: int
     """The record's write counter, which is sealed with it to detect replays (see `history`)."""
     mod_revision: int
@@ -240,7 +237,7 @@ class Poisonable:
             self.check()
 
 
-class Table(Poisonable, Generic[R]):
+class Table[R: Record](Poisonable):
     """All records of one kind, accessed like a dict that maps ids to records.
 
     A read raises IntegrityError if a damaged record could affect its result.

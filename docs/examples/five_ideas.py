@@ -265,7 +265,7 @@ async def show_memory(store: SealedStore, node_id: ids.NodeId, run: Path) -> Non
     try:
         mount = ServiceMount.create_kernel(run, "web", WEB_UID, WEB_UID, 1 << 20, 64)
         uid = WEB_UID
-    except (errors.MountRefused, OSError):  # no right to mount: a directory in /dev/shm instead
+    except errors.MountRefused, OSError:  # no right to mount: a directory in /dev/shm instead
         mount = ServiceMount.create_unisolated(run / "web", "web")
         uid = None
     cleanup.callback(mount.revoke)

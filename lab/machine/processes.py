@@ -30,7 +30,7 @@ class Process:
     """
 
     name: str
-    popen: "subprocess.Popen[bytes]"
+    popen: subprocess.Popen[bytes]
     log: Path
     identity: str
 

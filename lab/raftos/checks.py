@@ -138,8 +138,8 @@ async def _write_concurrently(
 
 
 async def _wait_for_writes(
-    puts: "set[asyncio.Task[str]]", timeout_s: float
-) -> "list[asyncio.Task[str]]":
+    puts: set[asyncio.Task[str]], timeout_s: float
+) -> list[asyncio.Task[str]]:
     """Wait for the writes in `puts`, and return those that the cluster acknowledged.
 
     After `timeout_s` seconds without progress, the remaining writes are cancelled.

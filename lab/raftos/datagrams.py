@@ -19,7 +19,7 @@ RECEIVE_BYTES = 1 << 20
 class _End(asyncio.DatagramProtocol):
     """Receives the datagrams that node `source` sends to node `target`, and has them relayed."""
 
-    def __init__(self, relay: "DatagramRelay", source: str, target: str) -> None:
+    def __init__(self, relay: DatagramRelay, source: str, target: str) -> None:
         self._relay = relay
         self._route = (source, target)
 

@@ -11,7 +11,7 @@ raise `NotExpressible`.
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from strongroom.cluster.engine import interface
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster
@@ -19,7 +19,6 @@ from strongroom.lab.raftos.raftos_cluster import RaftosCluster
 TIMEOUT_S = 8.0
 _RETAINED_REQUESTS = 64
 Stored = dict[str, Any]
-Result = TypeVar("Result")
 
 
 class NotExpressible(Exception):  # noqa: N818  # a finding, no error
@@ -50,7 +49,7 @@ class RaftosEngine:
             if revision is not None:
                 return interface.Committed(revision) if revision else interface.CompareFailed(())
             current = [_entry(stored, compare.key) for compare in compares]
-            if not all(map(_holds, compares, current)):
+            if not all(map(_holds, compares, current, strict=True)):
                 return interface.CompareFailed(tuple(current))
             return _apply(stored, request_id, operations)
 
@@ -135,7 +134,7 @@ class RaftosEngine:
         stored: Stored = json.loads(text) if text else {"revision": 1, "keys": {}, "requests": {}}
         return stored
 
-    async def _change_shielded(
+    async def _change_shielded[Result](
         self, change: Callable[[Stored], Result]
     ) -> Result | interface.OutcomeUnknown:
         """Modify the store with the function `change`, and return that function's result.
@@ -144,7 +143,7 @@ class RaftosEngine:
         """
         return await asyncio.shield(asyncio.create_task(self._change(change)))
 
-    async def _change(
+    async def _change[Result](
         self, change: Callable[[Stored], Result]
     ) -> Result | interface.OutcomeUnknown:
         async with self._lock:

@@ -49,7 +49,7 @@ Message = _message_type()
 class _Peer(BaseHTTPRequestHandler):
     """A simulated etcd peer, which queues vote replies and ignores other messages."""
 
-    replies: ClassVar["asyncio.Queue[Any]"]
+    replies: ClassVar[asyncio.Queue[Any]]
     loop: ClassVar[asyncio.AbstractEventLoop]
 
     def do_POST(self) -> None:

@@ -114,7 +114,7 @@ def table(observed: Mapping[str, Observed]) -> str:
     rows = [["", *observed]]
     rows += [[row, *(str(results[row]) for results in observed.values())] for row in first]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    lines = ("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"
 
 

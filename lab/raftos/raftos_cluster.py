@@ -33,9 +33,9 @@ class Node:
     command: list[str]
     log: Path
     _process: asyncio.subprocess.Process | None = None
-    _reading: "asyncio.Task[None] | None" = None
-    _responses: "dict[int, asyncio.Future[Any]]" = field(default_factory=dict)
-    _numbers: "itertools.count[int]" = field(default_factory=itertools.count)
+    _reading: asyncio.Task[None] | None = None
+    _responses: dict[int, asyncio.Future[Any]] = field(default_factory=dict)
+    _numbers: itertools.count[int] = field(default_factory=itertools.count)
 
     async def start(self) -> None:
         """Start the node, with its existing data directory if it has one."""

@@ -28,14 +28,14 @@ class Lock(asyncio.Lock):
         return self._held()
 
     @contextmanager
-    def _held(self) -> Generator[None, None, None]:
+    def _held(self) -> Generator[None]:
         try:
             yield
         finally:
             self.release()
 
 
-def _queue(loop: object) -> "asyncio.Queue[Any]":  # noqa: ARG001  # as Python 3.9 had it
+def _queue(loop: object) -> asyncio.Queue[Any]:  # noqa: ARG001  # as Python 3.9 had it
     return asyncio.Queue()
 
 

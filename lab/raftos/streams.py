@@ -85,7 +85,7 @@ class StreamRelay:
             self._open[task] = (source, target)
             if not self._is_cut(source, target):
                 await self._forward(target, head, reader, writer)
-        except (asyncio.CancelledError, asyncio.IncompleteReadError, OSError):
+        except asyncio.CancelledError, asyncio.IncompleteReadError, OSError:
             pass  # a partition, a member or the relay's shutdown closed the connection
         finally:
             del self._open[task]

@@ -35,7 +35,7 @@ class Tally:
     missing: Counter[str] = field(default_factory=Counter)
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_makereport(self, item: pytest.Item, call: "pytest.CallInfo[None]") -> None:
+    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> None:
         """Record the result of a test or of its fixtures."""
         kind = KINDS[item.nodeid.split("::")[1]]
         key = (kind, item.name)

@@ -65,7 +65,7 @@ def announce(lab: Lab, address: str, what: str) -> None:
             open_browser(address)
 
 
-def open_browser(address: str) -> "subprocess.Popen[bytes]":
+def open_browser(address: str) -> subprocess.Popen[bytes]:
     """Open the URL in `address` in a browser.
 
     Under sudo, the browser runs as the original user, not as root.

@@ -353,7 +353,7 @@ class Step:
 
     On a machine that cannot isolate them, the lab then prints a notice instead of `text`.
     """
-    sequel: "Step | None" = None
+    sequel: Step | None = None
     """An optional second part of this step, which is shown after a pause.
 
     The checks of both parts are reported as one step.

@@ -35,7 +35,7 @@ class Membership:
     solved: list[str] = field(default_factory=list)
 
     @classmethod
-    def load(cls, student: Path) -> "Membership | None":
+    def load(cls, student: Path) -> Membership | None:
         """Load the class membership that is saved next to the key file `student`.
 
         Return None if the student has not joined a class.
@@ -118,7 +118,7 @@ def _send(address: str, path: str, request: Joining | Report) -> Response:
         if url.scheme != "http" or not url.hostname:
             raise ValueError  # noqa: TRY301  # as `port` does
         connection = HTTPConnection(url.hostname, url.port or BOARD_PORT, timeout=_TIMEOUT_S)
-    except (ValueError, HTTPException):
+    except ValueError, HTTPException:
         raise LabError(f"{address!r} is not an address such as 192.0.2.7:8080") from None
     try:
         with closing(connection):
@@ -131,7 +131,7 @@ def _send(address: str, path: str, request: Joining | Report) -> Response:
             f"the board at {address} cannot be reached ({error.strerror or error}); check the "
             "address, and that a container was started as `lesson` or `class`, not `lab`"
         ) from None
-    except (HTTPException, ValueError, RecursionError):
+    except HTTPException, ValueError, RecursionError:
         raise LabError(
             f"{address} is not the board of a class; ask the trainer for its address"
         ) from None

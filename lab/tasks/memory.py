@@ -65,7 +65,7 @@ class Memory:
         files.write_json(_file(layout), asdict(self))
 
     @classmethod
-    def load(cls, layout: Layout) -> "Memory":
+    def load(cls, layout: Layout) -> Memory:
         """Load the running exercise's state; raise LabError if no exercise is running."""
         try:
             if cleanup.is_up(layout):
@@ -81,7 +81,7 @@ class Memory:
 
     @classmethod
     @contextmanager
-    def changing(cls, layout: Layout) -> Iterator["Memory"]:
+    def changing(cls, layout: Layout) -> Iterator[Memory]:
         """Lock and yield the running exercise's state, and save it when the block ends."""
         with files.locked(_file(layout)):
             memory = cls.load(layout)

@@ -53,7 +53,7 @@ class Student:
     key: str
 
     @classmethod
-    def load(cls, file: Path) -> "Student":
+    def load(cls, file: Path) -> Student:
         """Read a student's key file; raise LabError if it is malformed."""
         try:
             key, _, name = decode_text(file.read_bytes(), file).strip().partition(" ")
@@ -105,7 +105,7 @@ class Class:
     """The exercises that any student has reported on. `heard` has only each one's latest."""
 
     @classmethod
-    def load(cls, file: Path) -> "Class":
+    def load(cls, file: Path) -> Class:
         """Read a class from its file; raise LabError if the file is missing or malformed."""
         if not file.exists():
             raise LabError(
@@ -119,7 +119,7 @@ class Class:
 
     @classmethod
     @contextmanager
-    def changing(cls, file: Path, *, creates: bool = False) -> Iterator["Class"]:
+    def changing(cls, file: Path, *, creates: bool = False) -> Iterator[Class]:
         """Load the class from `file`, let a `with` block change it, and save it again.
 
         The file is locked meanwhile. Nothing is saved if the block raises. If `creates` is true and

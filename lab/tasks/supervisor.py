@@ -87,7 +87,7 @@ def supervise(directory: Path, control: str, port: int, api_port: int, inbox: Pa
 
 def _start(
     directory: Path, environment: dict[str, str], output: _Output
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         ["bash", "start.sh"],
         cwd=directory,
@@ -98,7 +98,7 @@ def _start(
     )
 
 
-def _end(shop: "subprocess.Popen[bytes]") -> None:
+def _end(shop: subprocess.Popen[bytes]) -> None:
     """Kill the shop and every process that it started, including any that start meanwhile."""
     with suppress(ChildProcessError):  # none is left
         while True:
@@ -109,7 +109,7 @@ def _end(shop: "subprocess.Popen[bytes]") -> None:
             os.waitpid(-1, os.WNOHANG)
 
 
-def _wait_until_open(shop: "subprocess.Popen[bytes]", port: int, stopped: int) -> int:
+def _wait_until_open(shop: subprocess.Popen[bytes], port: int, stopped: int) -> int:
     for _ in range(round(_START_TIMEOUT_S / _PERIOD_S)):
         if not list_descendants(os.getpid()):
             break
@@ -161,7 +161,7 @@ def order(port: int, item: str = "tea") -> int:
         with closing(HTTPConnection(HOST, port, timeout=10)) as connection:
             connection.request("POST", f"/orders/{item}")
             return connection.getresponse().status
-    except (OSError, HTTPException, ValueError):
+    except OSError, HTTPException, ValueError:
         return 0
 
 

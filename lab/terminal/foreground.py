@@ -33,7 +33,7 @@ def run_shell(words: Sequence[str], environment: Mapping[str, str], cwd: Path) -
         signal.signal(signal.SIGINT, before)
 
 
-def _hang_up(shell: "subprocess.Popen[bytes]") -> None:
+def _hang_up(shell: subprocess.Popen[bytes]) -> None:
     try:
         shell.send_signal(signal.SIGHUP)
         with suppress(subprocess.TimeoutExpired):

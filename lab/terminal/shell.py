@@ -43,7 +43,7 @@ class Done:
 class Running:
     """A command that runs in the background."""
 
-    popen: "subprocess.Popen[str]"
+    popen: subprocess.Popen[str]
     narrator: Narrator
 
     @property
@@ -137,7 +137,7 @@ class Shell:
         """Run a command silently, and return its exit code and output."""
         return self._run_silently(words)
 
-    def _start_piped(self, words: Sequence[str], errors: int) -> "subprocess.Popen[str]":
+    def _start_piped(self, words: Sequence[str], errors: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
             words,
             stdin=subprocess.DEVNULL,

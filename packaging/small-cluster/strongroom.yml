@@ -22,7 +22,7 @@ services:
     build:
       context: ../../..
       target: manager
-      args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}", HOOK_CLIENTS: "${STRONGROOM_HOOK_CLIENTS:-}"}
+      args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.14-slim-bookworm}", HOOK_CLIENTS: "${STRONGROOM_HOOK_CLIENTS:-}"}
     restart: always
     networks: [control, api]
     # For the command, and for an agent on this machine.
@@ -37,7 +37,7 @@ services:
   bootstrap:
     <<: *closed
     image: strongroom-bootstrap
-    build: {context: ../../.., target: bootstrap, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    build: {context: ../../.., target: bootstrap, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.14-slim-bookworm}"}}
     networks: [control]
     depends_on: [m1]
     group_add: ["64000"]
@@ -80,7 +80,7 @@ services:
   agent:
     <<: *closed
     image: strongroom-agent
-    build: {context: ../../.., target: agent, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.12-slim-bookworm}"}}
+    build: {context: ../../.., target: agent, args: {BASE_IMAGE: "${BASE_IMAGE:-python:3.14-slim-bookworm}"}}
     restart: always
     networks: [control]
     depends_on: [m1]

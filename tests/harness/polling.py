@@ -7,13 +7,12 @@ use `wait_until` of `tests.harness.clusters.running`.
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 TIMEOUT_S: Final = 60.0
 
 
-async def poll_until(
+async def poll_until[T](
     condition: Callable[[], Awaitable[T | None] | T | None], pause_s: float = 0.02
 ) -> T:
     """Call `condition`, which may be async, until its result is truthy. Return that result.

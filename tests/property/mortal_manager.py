@@ -128,7 +128,7 @@ class CrashableCluster:
         await stores.close()
         return cls(path, stores.keyring, stores.root_key, seed)
 
-    def copy_to(self, path: Path) -> "CrashableCluster":
+    def copy_to(self, path: Path) -> CrashableCluster:
         """Return a cluster on a copy of the store. The manager must be stopped."""
         shutil.copy(self.path, path)
         return CrashableCluster(path, *self._keys, self._seed)

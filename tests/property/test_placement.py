@@ -41,7 +41,7 @@ class ClusterState:
     def place(self) -> Changes:
         return place(self.services, self.nodes, self.states, self.tasks, 9.0, self.shared_uids)
 
-    def after(self, changes: Changes) -> "ClusterState":
+    def after(self, changes: Changes) -> ClusterState:
         gone = {task.id for task in changes.remove}
         tasks = [task for task in self.tasks if task.id not in gone] + list(changes.create)
         return ClusterState(self.services, self.nodes, self.states, tasks, self.shared_uids)

@@ -68,7 +68,7 @@ class Runner:
             return
         try:
             await store.commit(Write((step,)))
-        except (StaleVersion, AlreadyExists):
+        except StaleVersion, AlreadyExists:
             assert not expected
             return
         assert expected

@@ -3,6 +3,7 @@
 The agent commands that applications run need only the standard library of Python 3.11.
 """
 
+import ast
 import asyncio
 import json
 import os
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.agent.cli import zipapp
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -77,6 +79,17 @@ def test_agent_command_run_by_applications_needs_only_the_standard_library(root:
         [sys.executable, "-I", "-S", "-c", source], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
+
+
+def test_every_module_of_the_zipapp_loads_on_an_applications_older_python(root: Path) -> None:
+    """The parser finds newer syntax. An annotation that names something undefined fails only before
+    Python 3.14, so that needs a system with an older one, as the gate's Debian 12 is.
+    """
+    for module in zipapp.MODULES:
+        ast.parse((root / "strongroom" / module).read_text(), module, feature_version=(3, 11))
+    names = ", ".join(f"strongroom.{name[:-3].replace('/', '.')}" for name in zipapp.MODULES)
+    source = f"import sys; sys.path.insert(0, {str(root)!r}); import {names}"
+    subprocess.run(["/usr/bin/python3", "-IBS", "-c", source], check=True)
 
 
 NEVER_FOR_GET = {

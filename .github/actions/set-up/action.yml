@@ -13,6 +13,15 @@ runs:
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
+    - uses: actions/setup-node@v4 # for the tests' identity provider and file watchers
+      with:
+        node-version: 26
+    # Not in /usr/local, as in the image python:3.x: the booted test machines have their own.
+    - name: Install the Python of .python-version, which Debian 12 does not package
+      shell: bash
+      run: |
+        micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge "python=$(<.python-version)"
+        echo /opt/python/bin >>"$GITHUB_PATH"
     - name: Let git accept the checkout, which belongs to the runner's account
       shell: bash
       run: chown -R 0:0 .

@@ -84,7 +84,7 @@ class MetricsListener:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await self._exchange(reader, writer)
-        except (TimeoutError, OSError):
+        except TimeoutError, OSError:
             self._count_drop()
         finally:
             writer.close()

@@ -169,7 +169,7 @@ async def _serve_until_signalled(place: _Place) -> bool:
     return looking.done()
 
 
-async def _stop_when_replaced(place: _Place, stop: "asyncio.Event") -> None:
+async def _stop_when_replaced(place: _Place, stop: asyncio.Event) -> None:
     import asyncio
 
     while not _is_replaced(place):  # noqa: ASYNC110  # nothing signals it

@@ -90,7 +90,7 @@ def handle_request(
         if vault_requests.is_list(method, query):
             return _list(source, service, path, query)
         return _read(source, service, path, query.get("version", ["0"])[0])
-    except (errors.NotFound, errors.PermissionDenied):
+    except errors.NotFound, errors.PermissionDenied:
         return _errors(404)
     except errors.InvalidRequest as error:
         return _errors(400, error.message)

@@ -19,7 +19,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 import structlog
@@ -37,7 +37,6 @@ from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTARTING
 
 log = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 FIRST_PAUSE_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 300.0
@@ -297,7 +296,7 @@ class Restarts:
         self._set_stop(container.id, _Stop(container.state.pid, self._now_s() + timeout_s))
         try:
             await engine.restart_container(container.id, timeout_s)
-        except (Conflict, NotFound):
+        except Conflict, NotFound:
             self._set_stop(container.id, None)
             raise
         self._set_stop(container.id, None)
@@ -361,7 +360,7 @@ class Restarts:
     def _set_sidecars(self, name: str, sidecars: set[str]) -> None:
         self._store(self._sidecars_file, self._sidecars, name, sidecars)
 
-    def _store(self, file: Path, table: dict[str, set[T]], name: str, entries: set[T]) -> None:
+    def _store[T](self, file: Path, table: dict[str, set[T]], name: str, entries: set[T]) -> None:
         before = table.pop(name, set())
         if entries:
             table[name] = entries

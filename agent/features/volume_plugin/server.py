@@ -144,7 +144,7 @@ class PluginServer:
             writer.write(_encode_response(http, response))
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await writer.drain()
-        except (TimeoutError, OSError, h11.ProtocolError):
+        except TimeoutError, OSError, h11.ProtocolError:
             self._log.info("plugin.connection_dropped")
         finally:
             writer.close()
@@ -170,7 +170,7 @@ class PluginServer:
             name = _get_volume_name(request)
             try:
                 response = await self._mount(name, writer)
-            except (errors.ClusterError, OSError):
+            except errors.ClusterError, OSError:
                 self._blocked.note_refusal(name)
                 raise
             self._blocked.note_mount(name)
@@ -300,7 +300,7 @@ def _encode_response(http: h11.Connection, response: Mapping[str, object]) -> by
 def _decode_request(body: bytes) -> Mapping[str, object]:
     try:
         request = json.loads(body or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         request = None
     if not isinstance(request, dict):
         raise errors.InvalidRequest("the engine's request cannot be read")

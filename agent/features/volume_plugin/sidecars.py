@@ -31,7 +31,7 @@ class Member:
     """A container, with the containers that it has joined."""
 
     container: InspectedContainer
-    joined: dict[str, "Member | None"] = field(default_factory=dict)
+    joined: dict[str, Member | None] = field(default_factory=dict)
     """The joined container for each kind of namespace, or None if it no longer exists."""
 
     @property
@@ -67,7 +67,7 @@ class Member:
             for kind, other in self.joined.items()
         )
 
-    def _get_owner(self, kind: str) -> "Member | None":
+    def _get_owner(self, kind: str) -> Member | None:
         owner = self.joined[kind]
         while owner and kind in owner.joined:
             owner = owner.joined[kind]

@@ -239,7 +239,7 @@ def _create(args: Namespace) -> None:
 # --- verifying and listing ---
 
 
-def opening_key(args: Namespace) -> "OpeningKey | None":
+def opening_key(args: Namespace) -> OpeningKey | None:
     """Read the key that decrypts a backup, from the file given on the command line.
 
     Returns None if no key file was given.
@@ -329,7 +329,7 @@ def _list(args: Namespace) -> None:
     )
 
 
-def _describe_head(head: "Head") -> dict[str, object]:
+def _describe_head(head: Head) -> dict[str, object]:
     return {
         "as_of": _format_time(head.at),
         "cluster": head.trust_domain,

@@ -59,7 +59,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
         set_api_handler(verb, run, admin_socket=True)
 
 
-def print_rights(args: Namespace, rights: "Sequence[Right]") -> None:
+def print_rights(args: Namespace, rights: Sequence[Right]) -> None:
     """Print the access rights that wait for an admin's confirmation after a restore.
 
     In text format, each right is followed by the command that enables it again.

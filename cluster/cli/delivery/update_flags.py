@@ -145,7 +145,7 @@ def command_word(text: str) -> tuple[str, ...]:
         return _Typed((text,))
     try:
         words = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         words = None
     if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
         raise ArgumentTypeError(

@@ -114,7 +114,7 @@ def _remove(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     try:
         operator = files.load(args.name).operator
-    except (errors.InvalidRequest, errors.PermissionDenied):
+    except errors.InvalidRequest, errors.PermissionDenied:
         operator = "NAME"
     files.remove(args.name)
     # The certificate belongs to the removed context's cluster, which no other may reach.

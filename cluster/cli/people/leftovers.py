@@ -47,7 +47,7 @@ def add_leftover_verbs(verbs: Verbs) -> None:
     set_api_handler(accept, _accept)
 
 
-def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
+def print_leftovers(args: Namespace, name: str, leftovers: Sequence[Leftover], more: int) -> None:
     """Print a removed operator's leftovers, each with the command that deletes it.
 
     `name` is the operator's name. If the list was cut short, `more` is the number of omitted
@@ -66,7 +66,7 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
     tell(args, f"to retain one instead, run `strongroom operator accept {name} ID`; see {_PAGE}")
 
 
-def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
+def _print_root_rotation(args: Namespace, leftovers: Sequence[Leftover]) -> None:
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 
     if any(leftover["command"][:2] == ["manager", "rm"] for leftover in leftovers):
@@ -75,7 +75,7 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
         commands.show(["key", "rotate", "--root"], comment)
 
 
-def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
+def warn_of_unknown_origins(name: str, operators: Sequence[str]) -> None:
     """Warn that a removed admin may have added the operators listed in `operators`.
 
     `name` is the removed admin's name. The cluster has no record of who added these operators.

@@ -2,7 +2,7 @@
 
 from argparse import ArgumentTypeError, Namespace
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from strongroom.cluster.cli.shared import changes
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, describe_absent, set_api_handler
@@ -16,12 +16,12 @@ from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.api.directory import review_directory_group
 
 LEVELS: Final = ("none", "view", "use", "control")
-_Levels: TypeAlias = dict[str, dict[str, str]]
+type _Levels = dict[str, dict[str, str]]
 """The access levels of a team's members, groups and grants.
 
 For example: `{"member": {"ann": "control"}, "group": {}, "grant": {}}`.
 """
-_Wanted: TypeAlias = dict[str, dict[str, api.LevelName]]
+type _Wanted = dict[str, dict[str, api.LevelName]]
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
     ("MEMBERS", lambda team: _as_flags(team["members"], implied="control")),

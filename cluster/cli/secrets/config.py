@@ -151,7 +151,7 @@ def _remove(args: Namespace) -> int:
 def _content(response: api.ConfigContent) -> bytes:
     try:
         return b64decode(response["data"], validate=True)
-    except (NotBase64, ValueError):
+    except NotBase64, ValueError:
         raise MalformedMessage("the manager's answer contains no content") from None
 
 

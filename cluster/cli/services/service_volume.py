@@ -33,7 +33,7 @@ def require_sources(connection: Connection, wanted: Iterable[ReferenceDraft]) ->
         kind, source = "config" if reference.config else "secret", reference.source
         try:
             connection.send(inspect_config(source) if reference.config else inspect_secret(source))
-        except (NotFound, PermissionDenied):  # a deployer is denied, not told "not found"
+        except NotFound, PermissionDenied:  # a deployer is denied, not told "not found"
             missing.append(f"`strongroom {kind} create {source} FILE`")
     if missing:
         raise InvalidReference(

@@ -29,7 +29,7 @@ class _IdleFormatter:
     """A help formatter that does nothing, used until help is actually printed.
 
     Argparse creates a formatter to check each flag that is added. A real formatter is slow: it
-    queries the terminal's size, and in Python 3.14 imports 20 modules for colour support.
+    queries the terminal's size, and imports 20 modules for colour support.
     """
 
     def __init__(self, prog: str) -> None:
@@ -52,7 +52,7 @@ class Parser(argparse.ArgumentParser):
         description: str | None = None,
         epilog: str | None = None,
         add_help: bool = True,
-        **inherited: Any,  # noqa: ANN401  # what argparse passes on to subparsers: since 3.14, `color`
+        **inherited: Any,  # noqa: ANN401  # what argparse passes on to subparsers: such as `color`
     ) -> None:
         super().__init__(
             prog=prog,
@@ -154,7 +154,7 @@ class Parser(argparse.ArgumentParser):
             self._find_leaf(args).refuse_words(extra)
         return args
 
-    def _find_leaf(self, args: argparse.Namespace) -> "Parser":
+    def _find_leaf(self, args: argparse.Namespace) -> Parser:
         """Return the parser of the innermost subcommand, such as `ls` in `key unlock ls`."""
         verb = self.verbs.get(getattr(args, self._verb_dest, ""))
         return self if verb is None else verb._find_leaf(args)  # noqa: SLF001  # of this class

@@ -8,15 +8,15 @@ import shlex
 import sys
 from argparse import Namespace
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final, TypeAlias, TypedDict
+from typing import Final, TypedDict
 
 from strongroom.cluster.client.cluster_flag import CLUSTER_FLAG
 from strongroom.cluster.client.output import clear_progress, is_for_people, warn
 from strongroom.cluster.protocol.printable import printable
 
-Value: TypeAlias = str | tuple[str, ...]
+type Value = str | tuple[str, ...]
 """A setting's value. Tuples are compared but never shown, since they may hold a password."""
-Entries: TypeAlias = Mapping[str, Mapping[str, Value]]
+type Entries = Mapping[str, Mapping[str, Value]]
 """An object's settings by category and name, such as `{"label": {"env": "prod"}}`."""
 
 _FILES: Final = frozenset({"secret", "config"})

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from strongroom.cluster.config import Config
 
 
-def load_closed_settings() -> "Config | None":
+def load_closed_settings() -> Config | None:
     """Return the installed manager's settings if it listens only on loopback, and else None."""
     if not has_manager_settings():
         return None
@@ -35,7 +35,7 @@ def load_closed_settings() -> "Config | None":
     return None
 
 
-def warn_if_closed(connection: "Connection") -> None:
+def warn_if_closed(connection: Connection) -> None:
     """Say how to open the ports, if `connection` leads to a manager that `setup` left closed."""
     settings = load_closed_settings()
     if settings is None:

@@ -26,7 +26,7 @@ def report_new_root_key(args: Namespace, connection: Connection) -> None:
     output.show_progress("replacing the root key")
     try:
         found, running = _wait(connection)
-    except (ClusterError, TimeoutError):
+    except ClusterError, TimeoutError:
         found, running = None, set()
     output.clear_progress()
     if found is None:

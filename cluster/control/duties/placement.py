@@ -13,7 +13,7 @@ import asyncio
 import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import structlog
@@ -34,7 +34,7 @@ from strongroom.cluster.protocol.audit_changes import TASK
 from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unavailable
 from strongroom.cluster.store.records.audit import AuditChange
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
-from strongroom.cluster.store.records.kinds import Kind  # noqa: TC001  # loaded in any case
+from strongroom.cluster.store.records.kinds import Kind  # loaded in any case
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
@@ -43,8 +43,6 @@ from strongroom.cluster.store.view import Stored, View, ViewChange
 RECHECK_S: Final = 15.0
 log = structlog.get_logger(__name__)
 
-
-T = TypeVar("T")
 
 DEBOUNCE_S: Final = 0.01
 """How long the placement duty waits after a store change, to handle a burst of changes at once."""
@@ -225,7 +223,7 @@ class PlacementDuty:
         self._rollouts.judging_s = 0.0
         try:
             await self._advance()
-        except (StaleVersion, AlreadyExists):
+        except StaleVersion, AlreadyExists:
             self._repeat()
         self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
@@ -363,5 +361,5 @@ def _distinct(steps: Iterable[Step]) -> list[Step]:
     return distinct
 
 
-def _split_into_batches(items: Sequence[T], size: int) -> Iterable[Sequence[T]]:
+def _split_into_batches[T](items: Sequence[T], size: int) -> Iterable[Sequence[T]]:
     return (items[start : start + size] for start in range(0, len(items), size))

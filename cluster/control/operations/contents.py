@@ -6,11 +6,11 @@ so an operation on configs never finds a secret, and vice versa.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.pages import WHOLE, E, Page, Paging, page_of
+from strongroom.cluster.control.pages import WHOLE, Entry, Page, Paging, page_of
 from strongroom.cluster.control.policy import (
     Action,
     Principal,
@@ -45,12 +45,9 @@ from strongroom.cluster.store.view import Stored, Table, View
 
 MAX_VALUE_BYTES: Final = 511_999
 
-R = TypeVar("R", bound=VersionedRecord)
-Metadata = TypeVar("Metadata", bound=Mapping[str, object])
-
 
 @dataclass(frozen=True, slots=True)
-class ContentKind(Generic[R, Metadata]):
+class ContentKind[R: VersionedRecord, Metadata: Mapping[str, object]]:
     """Describes one kind of stored content: either secrets or configs.
 
     Code that handles both kinds reads the differences from this object: the store's table, the
@@ -102,7 +99,7 @@ class ContentKind(Generic[R, Metadata]):
         return Resource(self.record_kind.value, name, labels)
 
 
-class Contents(Generic[R, Metadata]):
+class Contents[R: VersionedRecord, Metadata: Mapping[str, object]]:
     """The operations that secrets and configs share."""
 
     _kind: ContentKind[R, Metadata]
@@ -191,7 +188,7 @@ class Contents(Generic[R, Metadata]):
         found = self._kind.table(self._requests.store.view).by_name(after, "", scopes_of(principal))
         return (stored.record.name for stored in found if in_reach(principal, stored.record.labels))
 
-    def _page(
+    def _page[E: Entry](
         self,
         principal: Principal,
         paging: Paging,

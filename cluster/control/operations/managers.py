@@ -191,7 +191,7 @@ class ManagerAddresses:
     peer: str = ""
 
     @classmethod
-    def of(cls, record: cluster.ManagerRecord) -> "ManagerAddresses":
+    def of(cls, record: cluster.ManagerRecord) -> ManagerAddresses:
         """Return the addresses on a manager's record."""
         return cls(record.api_address, record.join_address, record.peer_address)
 

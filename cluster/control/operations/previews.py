@@ -15,7 +15,7 @@ from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.secrets import SECRETS, Secrets
 from strongroom.cluster.control.operations.services import Services
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.requests import R, RequestContext, Requests
+from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.control.rules.delivery.delivery import explain_unplaceable, needs_of
 from strongroom.cluster.control.rules.placement.returned_nodes import list_retained_tasks
 from strongroom.cluster.control.rules.secrets.versions import changed_terms
@@ -26,6 +26,7 @@ from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.store.records.kinds import Record
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.records.services import ServiceRecord
@@ -115,7 +116,7 @@ class Previews:
         return replace(changed, schedule=secret.schedule)
 
 
-def _find_written(steps: Sequence[Step], kind: type[R]) -> R:
+def _find_written[R: Record](steps: Sequence[Step], kind: type[R]) -> R:
     records = (step.record for step in steps if isinstance(step, Create | Replace))
     return next(record for record in records if isinstance(record, kind))
 

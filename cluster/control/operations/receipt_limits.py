@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Sequence
 from heapq import nlargest
 from operator import attrgetter, itemgetter
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -36,8 +36,6 @@ AT_ONCE: Final = 500
 MANY_ROWS: Final = 10_000
 """Above this number of rows, encoding a response in one step would take too long."""
 
-T = TypeVar("T")
-
 
 def freeze_view(view: View) -> View:
     """Return a copy of the records that a report on receipts describes."""
@@ -47,7 +45,7 @@ def freeze_view(view: View) -> View:
     )  # fmt: skip
 
 
-async def paced(items: Iterable[T]) -> AsyncIterator[T]:
+async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Iterate over `items`, and let other tasks run first and in between."""
     for count, item in enumerate(items):
         if count % AT_ONCE == 0:
@@ -55,7 +53,7 @@ async def paced(items: Iterable[T]) -> AsyncIterator[T]:
         yield item
 
 
-async def sort_paced(items: Iterable[T], *keys: Callable[[T], Any]) -> list[T]:
+async def sort_paced[T](items: Iterable[T], *keys: Callable[[T], Any]) -> list[T]:
     """Sort `items` by several keys, of which the first counts most. Other tasks run in between."""
     ordered = list(items)
     for key in reversed(keys):

@@ -39,7 +39,7 @@ def is_current(store: SealedStore, secret: SecretRecord, value: SecretBytes) -> 
         return False
     try:
         present = store.open_value(SecretId(secret.id), secret.primary.number)
-    except (IntegrityError, VersionNotFound):
+    except IntegrityError, VersionNotFound:
         return False
     is_same = present == value
     present.wipe()

@@ -139,7 +139,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         places = {form: place for place, form in enumerate(self.order)}
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
-    def numbered_after(self, earlier: "Move") -> "Move":
+    def numbered_after(self, earlier: Move) -> Move:
         """Return a copy of this move that continues the numbering of secrets in `earlier`.
 
         Each secret has a numbered shell variable, such as `strongroom_1`. Changing a number would
@@ -165,7 +165,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         words = {key: self.words(key) for key in WORD_FIELDS if getattr(self, key) is not None}
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
-    def with_copy(self, key: str, words: Sequence[Text]) -> "Move":
+    def with_copy(self, key: str, words: Sequence[Text]) -> Move:
         """Return a new `Move` in which `words` replaces the entry `key` of `copies()`."""
         if key in WORD_FIELDS:
             return replace(self, **{key: tuple(words)})

@@ -125,7 +125,7 @@ def parse_override(text: str) -> moves.Adoption:
     record = text.rpartition(f"\n{_RECORD}")[2].partition("\n")[0]
     try:
         return msgspec.json.decode(record, type=moves.Adoption)
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
         raise InvalidRequest(
             f"the line `{_RECORD}...` at the end of the override is missing or damaged; restore it "
             "from a copy of that file"

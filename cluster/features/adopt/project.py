@@ -197,7 +197,7 @@ def run_program(
         done = subprocess.run(  # noqa: S603  # the user's own compose and docker, without a shell
             words, input=stdin, capture_output=True, cwd=directory, timeout=TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout if done.returncode == 0 else None
 
@@ -206,7 +206,7 @@ def parse_json(output: bytes) -> object:
     """Parse the JSON output of compose or docker. Raises InvalidRequest."""
     try:
         return json.loads(output)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidRequest("compose or docker printed no JSON; is it a current one?") from None
 
 

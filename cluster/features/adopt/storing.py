@@ -12,7 +12,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from strongroom.cluster.cli.secrets.new_versions import warn_if_exposed
 from strongroom.cluster.client.connection import Connection
@@ -34,8 +34,6 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wrapper_files import EXEC_FILE
 
 LABEL: Final = "adopted"
-
-Response = TypeVar("Response")
 
 
 def choose_node(connection: Connection, named: str | None) -> str:
@@ -67,7 +65,7 @@ def can_restart_containers(connection: Connection, node: str) -> bool:
     """
     try:
         return connection.send(inspect_node(node)).get("restarts_containers", False)
-    except (errors.PermissionDenied, errors.NotFound):  # a deployer, or a node that was removed
+    except errors.PermissionDenied, errors.NotFound:  # a deployer, or a node that was removed
         return False
 
 
@@ -317,7 +315,7 @@ class Objects:
         changes = ServiceDraft(name=move.name, references=self._updated_references(move, found))
         return self._connection.send(update_request(found, changes))
 
-    def _create(self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
+    def _create[Response](self, kind: str, name: str, request: ApiRequest[Response]) -> Response:
         try:
             return self._connection.send(request)
         except errors.AlreadyExists:  # its labels hide it from this operator

@@ -28,7 +28,7 @@ def refusing_bad_yaml() -> Iterator[None]:
     """Convert YAML errors to InvalidRequest, because their messages could quote a password."""
     try:
         yield
-    except (yaml.YAMLError, RecursionError, ValueError):
+    except yaml.YAMLError, RecursionError, ValueError:
         raise InvalidRequest("a compose file has YAML that cannot be edited here") from None
 
 
@@ -97,7 +97,7 @@ def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
 def list_token_ends(text: str) -> list[int]:
     """Return the offset after each YAML token that is visible in `text`, in ascending order."""
     marks = ((token.start_mark, token.end_mark) for token in yaml.scan(text, yaml.SafeLoader))
-    return sorted(end.index for start, end in marks if end.index > start.index)
+    return sorted(end.index for start, end in marks if start and end and end.index > start.index)
 
 
 def plan_last_item(text: str, node: yaml.SequenceNode, item: str, ends: Sequence[int]) -> Edit:

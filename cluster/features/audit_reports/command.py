@@ -202,7 +202,7 @@ def _has_filter(args: Namespace) -> bool:
     return any(getattr(args, name) for name in _FILTERS)
 
 
-def _parse_time(text: str) -> "timedelta | datetime":
+def _parse_time(text: str) -> timedelta | datetime:
     """Parse a time flag: a `timedelta` for "this long ago", or a `datetime`."""
     if not looks_like_date(text):
         with suppress(errors.InvalidRequest):
@@ -228,7 +228,7 @@ def _resolve_times(args: Namespace, connection: Connection) -> tuple[str, str]:
 
 
 def _prepare_names(args: Namespace) -> ManagerNames:
-    def fetch() -> list["Manager"]:
+    def fetch() -> list[Manager]:
         from strongroom.cluster.protocol.api.managers import list_managers
 
         return connect(args).send(list_managers())["managers"]
@@ -624,7 +624,7 @@ def _load(name: str) -> bytes:
         raise errors.NotFound(f"there is no file {name}") from None
 
 
-def _verify_signature(context: Context, file: bytes) -> "AuditStatement":
+def _verify_signature(context: Context, file: bytes) -> AuditStatement:
     # `cryptography` loads slowly, and most audit commands do not need it.
     from strongroom.cluster.pki.audit_statement import verify_statement
 

@@ -38,14 +38,14 @@ def create_admin_routes(get_parts: Callable[[], ManagerParts]) -> Router:
     return archive_routes(lambda: create_archives(get_parts()))
 
 
-def create_archives(parts: ManagerParts) -> "AuditArchives":
+def create_archives(parts: ManagerParts) -> AuditArchives:
     """Return the reader of this manager's audit export files."""
     from strongroom.cluster.features.audit_reports.operations import AuditArchives
 
     return AuditArchives(parts.cases.requests, parts.audit_exports, parts.cases.manager_id)
 
 
-def archive_routes(archives: Callable[[], "AuditArchives"]) -> Router:
+def archive_routes(archives: Callable[[], AuditArchives]) -> Router:
     """Return the routes that verify and read audit export files (*archives*).
 
     Each request calls `archives` to get the object that reads the files. That call raises an error

@@ -90,7 +90,7 @@ def _require_pipe() -> None:
     """
     try:
         mode = os.fstat(sys.stdout.fileno()).st_mode
-    except (OSError, ValueError, AttributeError):  # it is closed
+    except OSError, ValueError, AttributeError:  # it is closed
         mode = 0
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):
         raise InvalidRequest(

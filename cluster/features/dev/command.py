@@ -83,7 +83,7 @@ def _run(args: Namespace) -> int:
     return run_in_dev_cluster(command, lambda cluster: _announce(cluster, args), settings)
 
 
-def _announce(cluster: "DevCluster", args: Namespace) -> None:
+def _announce(cluster: DevCluster, args: Namespace) -> None:
     """Describe the running cluster on standard error.
 
     Standard output is reserved for the user's command.

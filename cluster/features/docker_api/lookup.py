@@ -5,7 +5,7 @@ reveal hidden objects.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from strongroom.cluster.control.pages import Page
 from strongroom.cluster.control.policy import Principal, in_reach
@@ -30,10 +30,9 @@ _NO_NAME: Final = "/"
 """A prefix with which no object's name can start. Listing by this prefix gives no results."""
 
 Named = Table[SecretRecord] | Table[ConfigRecord] | Table[ServiceRecord]
-E = TypeVar("E", Secret, Config, Service)
 
 
-class Lister(Protocol[E]):
+class Lister[E: (Secret, Config, Service)](Protocol):
     """A function that lists secrets, configs or services."""
 
     def __call__(self, principal: Principal, *, labels: Sequence[str], prefix: str) -> Page[E]:
@@ -74,7 +73,9 @@ def name_of(principal: Principal, table: Named, text: str) -> str:
     return names[only_match(text, names) or ""]
 
 
-def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Filters) -> list[E]:
+def listed[E: (Secret, Config, Service)](
+    principal: Principal, table: Named, list_page: Lister[E], wanted: Filters
+) -> list[E]:
     """Return the secrets, configs or services that pass the Docker filters in `wanted`.
 
     The result is sorted by name. The supported filters are `id`, `name`, `names` and `label`.

@@ -4,7 +4,7 @@ Unlike in Strongroom's own `/v1` API, a response may be a list or empty, and car
 """
 
 from collections.abc import Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from fastapi import Request
 from starlette.responses import Response
@@ -13,7 +13,6 @@ from strongroom.cluster.api.bodies import convert_body, decode_body
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import (
-    P,
     Register,
     Router,
     Stream,
@@ -37,8 +36,6 @@ HANDSHAKE: Final = {
 }
 _REFERENCE: Final = f"the reference of Docker's API {API_VERSION}"
 
-T = TypeVar("T")
-
 
 class DockerRouter(Router):
     """A router for the Docker Engine API under one path prefix, such as `/v1.41`."""
@@ -46,21 +43,21 @@ class DockerRouter(Router):
     def __init__(self, edge: Edge, prefix: str) -> None:
         super().__init__(edge, prefix=prefix, in_schema=False)
 
-    def query(self, operation: Operation[P, T]) -> Register[Principal, P, T]:
+    def query[**P, T](self, operation: Operation[P, T]) -> Register[Principal, P, T]:
         """Return a decorator that registers the handler of a read-only operation.
 
         The handler's first argument is the authenticated caller.
         """
         return self._register(operation, self._principal, None)
 
-    def change(self, operation: Operation[P, T]) -> Register[RequestContext, P, T]:
+    def change[**P, T](self, operation: Operation[P, T]) -> Register[RequestContext, P, T]:
         """Return a decorator that registers the handler of an operation that writes.
 
         The handler's first argument contains the authenticated caller and the request's id.
         """
         return self._register(operation, self._context, None)
 
-    def events(
+    def events[**P](
         self, operation: Operation[P, Iterator[DockerEvent]]
     ) -> Register[Request, P, Stream]:
         """Register a handler that returns a stream. The handler must authenticate the request."""

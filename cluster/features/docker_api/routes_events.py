@@ -86,7 +86,7 @@ class _Reading:
     def _wants_past(self) -> bool:
         return self.first_s is not None or self.last_s is not None
 
-    async def open(self) -> AsyncGenerator[EventLine, None]:
+    async def open(self) -> AsyncGenerator[EventLine]:
         """Open the stream of events with which the response starts. Pass the result to `lines`.
 
         The stream has past events if the client asked for them, and new events otherwise. Call this
@@ -94,9 +94,7 @@ class _Reading:
         """
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
-    async def lines(
-        self, first: AsyncGenerator[EventLine, None]
-    ) -> AsyncGenerator[EventLine, None]:
+    async def lines(self, first: AsyncGenerator[EventLine]) -> AsyncGenerator[EventLine]:
         """Yield all events that the client requested.
 
         `first` is the stream that `open` returned. If it has only past events, new events follow
@@ -115,11 +113,11 @@ class _Reading:
                 try:
                     async with asyncio.timeout(self._left_s()):
                         line = await anext(coming)
-                except (TimeoutError, StopAsyncIteration):
+                except TimeoutError, StopAsyncIteration:
                     return
                 yield line
 
-    async def encoded(self, lines: AsyncGenerator[EventLine, None]) -> AsyncIterator[bytes]:
+    async def encoded(self, lines: AsyncGenerator[EventLine]) -> AsyncIterator[bytes]:
         """Yield each requested event as one line of JSON, in the Docker Engine's format."""
         at_s = 0.0
         async for line in lines:

@@ -97,7 +97,7 @@ def _print_wrapped(checks: list[Check]) -> None:
         write_wrapped(Span(f"{check.name}:", Tone.STRONG), check.detail, first=strength)
 
 
-def _config(args: Namespace) -> "Config":
+def _config(args: Namespace) -> Config:
     from strongroom.cluster import config
 
     file = Path(args.config) if args.config else None

@@ -357,7 +357,7 @@ def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
             context = json.loads(_read(path, _CONTEXT_BYTES))
             used = context["role"] == "admin" and context["not_after"] > now_s
             operator = str(context["operator"])
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             continue
         if used:
             yield Check(

@@ -92,7 +92,7 @@ def _events(args: Namespace) -> None:
         _show(args, event, names)
 
 
-def _fetch_managers(args: Namespace) -> list["Manager"]:
+def _fetch_managers(args: Namespace) -> list[Manager]:
     """Fetch the managers from the status, which every role may read."""
     from strongroom.cluster.protocol.api.status import read_status
 

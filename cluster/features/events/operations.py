@@ -53,9 +53,7 @@ class EventFilter:
     names: frozenset[str] = frozenset()
 
     @classmethod
-    def of(
-        cls, types: Sequence[str], actions: Sequence[str], names: Sequence[str]
-    ) -> "EventFilter":
+    def of(cls, types: Sequence[str], actions: Sequence[str], names: Sequence[str]) -> EventFilter:
         """Create a filter. Raises InvalidRequest for an unknown event type or action."""
         if not set(types) <= set(TYPES):
             raise InvalidRequest(f"the types of events are {', '.join(TYPES)}")
@@ -63,7 +61,7 @@ class EventFilter:
             raise InvalidRequest(f"the actions of events are {', '.join(ACTIONS)}")
         return cls(frozenset(types), frozenset(actions), frozenset(names))
 
-    def matches(self, event: "Event") -> bool:
+    def matches(self, event: Event) -> bool:
         """Return whether an event is wanted."""
         return (
             (not self.types or event.type in self.types)
@@ -136,7 +134,7 @@ class Events:
         *,
         since: str | None = None,
         follow: bool = False,
-    ) -> AsyncGenerator[EventLine, None]:
+    ) -> AsyncGenerator[EventLine]:
         """Return a stream of the events that match `wanted` and come after the revision `since`.
 
         - With `follow`, the stream keeps waiting for new events. `since` defaults to now.
@@ -178,7 +176,7 @@ class Events:
         who: Callable[[], Principal],
         wanted: EventFilter,
         up_to: int | None,
-    ) -> AsyncGenerator[EventLine, None]:
+    ) -> AsyncGenerator[EventLine]:
         store, clock = self._requests.store, self._requests.clock
         reached, sent_s = past.since, clock.monotonic_s()
         if past.cut:
@@ -276,8 +274,8 @@ def _line(revision: str, event: Event, audited: record_history.AuditedChange) ->
 
 
 async def _with_keepalive(
-    revisions: AsyncGenerator[record_history.RevisionChanges, None], majority: Majority
-) -> AsyncGenerator[record_history.RevisionChanges | None, None]:
+    revisions: AsyncGenerator[record_history.RevisionChanges], majority: Majority
+) -> AsyncGenerator[record_history.RevisionChanges | None]:
     """Yield the items of `revisions`, and a None after every `KEEPALIVE_S` idle seconds.
 
     Each None tells the caller to send a keepalive to the client. An error is raised if this manager

@@ -79,10 +79,10 @@ class RecordHistory:
         try:
             for kind in self._kinds:
                 await self._list(kind, since)
-        except (errors.Compacted, errors.OpenFailed):
+        except errors.Compacted, errors.OpenFailed:
             raise await self._make_history_gone_error() from None
 
-    async def revisions(self) -> AsyncGenerator[RevisionChanges, None]:
+    async def revisions(self) -> AsyncGenerator[RevisionChanges]:
         """Yield the changes of each revision after `self.since`, in order and indefinitely.
 
         Raises HistoryGone if the consumer falls so far behind that the next revision has been
@@ -92,7 +92,7 @@ class RecordHistory:
         try:
             async for batch in batches:
                 yield self._changes_of(batch)
-        except (errors.Compacted, errors.OpenFailed):
+        except errors.Compacted, errors.OpenFailed:
             raise await self._make_history_gone_error() from None
 
     async def _list(self, kind: Kind, at: int) -> None:

@@ -29,7 +29,7 @@ RESERVED_STREAMS: Final = 8
 
 
 def stream_end(
-    source: AsyncGenerator[object, None], release_slot: Callable[[], None]
+    source: AsyncGenerator[object], release_slot: Callable[[], None]
 ) -> Callable[[], Awaitable[None]]:
     """Return a cleanup callback that calls `release_slot` and closes the stream `source`."""
 

@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
@@ -29,8 +29,8 @@ class ErrorResponse:
     code: str
 
 
-Command: TypeAlias = Sequence[str]
-Response: TypeAlias = "str | list[Response] | ErrorResponse | None"
+type Command = Sequence[str]
+type Response = str | list[Response] | ErrorResponse | None
 
 
 async def execute(server: Server, *commands: Command) -> list[Response]:
@@ -110,7 +110,7 @@ async def _exchange(
         if is_tls_refusal and server.client_certificate is None:
             reason += "; if it requires a client certificate, set certificate_file and key_file"
         raise HookFailed(f"Redis was not reached: {reason}") from None
-    except (ValueError, asyncio.LimitOverrunError):
+    except ValueError, asyncio.LimitOverrunError:
         raise HookFailed("the server at the hook's address does not respond like Redis") from None
 
 

@@ -15,7 +15,7 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from strongroom.cluster.features.hook_programs import redis_client
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
@@ -36,7 +36,7 @@ _USE_ACLFILE: Final = (
     "and without the line of user default it lets everybody in"
 )
 
-_Directives: TypeAlias = list[tuple[str, str]]
+type _Directives = list[tuple[str, str]]
 
 
 async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:

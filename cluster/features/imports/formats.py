@@ -107,7 +107,7 @@ def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> l
 def _is_folder(source: str) -> bool:
     try:
         return Path(source).is_dir()
-    except (OSError, ValueError):  # too long for a path, or with a NUL
+    except OSError, ValueError:  # too long for a path, or with a NUL
         return False
 
 

@@ -5,7 +5,7 @@ managers to compare the values, and then sends those that are to be stored. Sour
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.output import clear_progress, show_progress
@@ -23,8 +23,6 @@ _BATCH_BYTES: Final = 128 * 1024
 The limit stops an import from delaying other writes for long. A single value that exceeds the limit
 is sent in a request of its own.
 """
-
-Entry = TypeVar("Entry", imports.ImportedValue, imports.ComparedValue)
 
 
 class Value(NamedTuple):
@@ -81,7 +79,7 @@ class ImportedValues:
         compared = self.compare(asked, remember=False)
         return {name for name in compared if compared[name]["verdict"] == imports.Verdict.SAME}
 
-    def store(self, values: Sequence[Value]) -> Generator[api.PrimarySet | None, None, None]:
+    def store(self, values: Sequence[Value]) -> Generator[api.PrimarySet | None]:
         """Store `values` in order, and yield the manager's response for each value.
 
         If a new secret's name is already taken, None is yielded instead, and the work continues.
@@ -139,7 +137,9 @@ class ImportedValues:
             self._has_checked_release = True
 
 
-def _encode(kind: type[Entry], item: Value) -> Entry:
+def _encode[Entry: (imports.ImportedValue, imports.ComparedValue)](
+    kind: type[Entry], item: Value
+) -> Entry:
     dropped = dropped_from(item.as_read) if item.as_read is not None else []
     return kind(name=item.name, value=item.value.reveal(), named=item.named, dropped=dropped)
 

@@ -116,7 +116,7 @@ def _compose(text: str, first_line: int) -> list[yaml.Node]:
         mark = error.problem_mark or error.context_mark
         where = f"line {mark.line + first_line}" if mark is not None else "the file"
         raise InvalidRequest(f"{where} is not valid YAML") from None
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         raise InvalidRequest("the file is not valid YAML") from None
 
 

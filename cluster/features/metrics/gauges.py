@@ -158,7 +158,7 @@ class Gauges:
             try:
                 async with asyncio.timeout(ENGINE_S):
                     findings = await self.fetch_findings()
-            except (ClusterError, TimeoutError):
+            except ClusterError, TimeoutError:
                 return []
             counts = Counter(f"{finding['code']},{finding['level']}" for finding in findings)
             gauge = Gauge("strongroom_findings", "Findings of status.", counts, "code,level")
@@ -322,7 +322,7 @@ class Gauges:
             async with asyncio.timeout(ENGINE_S):
                 status = await self.engine.status()
                 holders = await self.engine.holders()
-        except (ClusterError, TimeoutError):
+        except ClusterError, TimeoutError:
             return [_make_gauge("engine_up", "Whether the engine answers.", 0)]
         own = self.presence.manager_id
         alive = live_managers(holders)

@@ -85,7 +85,7 @@ class _Log:
                 lost_at = None
             except errors.TooManyRequests:
                 lost_at = None
-            except (errors.Unavailable, TimeoutError):
+            except errors.Unavailable, TimeoutError:
                 now_s = connection.clock.monotonic_s()
                 if not self._cursors or (lost_at is not None and now_s - lost_at >= GIVE_UP_S):
                     raise

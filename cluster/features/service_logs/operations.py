@@ -173,5 +173,5 @@ def _format_time(time_s: float) -> str | None:
     """Format a Unix time from a node as ISO 8601. Returns None if the time is invalid."""
     try:
         return iso_time(time_s)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None

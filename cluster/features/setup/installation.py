@@ -133,7 +133,7 @@ def find_python() -> Path:
             return python
     raise Conflict(
         f"the units need a {_PYTHON} that only root can change, outside home directories; install "
-        "Strongroom in an environment from `/usr/bin/python3 -m venv`, and run setup from there"
+        "Strongroom with such a Python, and run setup from there: docs/how-to/install.md#get-python"
     )
 
 

@@ -293,7 +293,7 @@ class LocalManager:
         words = ("systemd-creds", "decrypt", "--name=unlock-key", CREDENTIAL, "-")
         try:
             self._send_key(machine.run(*words))
-        except (errors.Conflict, errors.InvalidRequest, errors.PermissionDenied):
+        except errors.Conflict, errors.InvalidRequest, errors.PermissionDenied:
             warn(f"{CREDENTIAL} is outdated: systemd cannot unlock the manager with it")
             return True
         return False

@@ -207,7 +207,7 @@ def require_reachable(host: str, listener: Address) -> None:
         try:
             with socket.create_connection((host, listener.port), _CONNECT_S):
                 server.accept()[0].close()
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             raise Conflict(
                 f"{host} does not lead to {listener} on this machine; give this machine's address "
                 "with --advertise"
@@ -231,7 +231,7 @@ def _can_resolve(host: str) -> bool:
     """Return whether `host` resolves to an IP address."""
     try:
         return bool(socket.getaddrinfo(host, None))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 

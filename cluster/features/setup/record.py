@@ -44,11 +44,11 @@ class Record(msgspec.Struct):
     """The SHA-256 of every file that setup has installed, used to detect edits by the user."""
 
     @classmethod
-    def load(cls) -> "Record":
+    def load(cls) -> Record:
         """Read setup.json. Returns an empty record if the file does not exist."""
         try:
             return msgspec.json.decode(durable.read(_FILE) or b"{}", type=cls)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             raise InvalidRequest(
                 f"{_FILE} is damaged; delete it, and run setup with the same flags as before"
             ) from None

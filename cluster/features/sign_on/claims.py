@@ -7,14 +7,14 @@ import hashlib
 import hmac
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from strongroom.cluster.features.sign_on.identity import SignedOn
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.cluster import SignOnRecord
 from strongroom.cluster.store.records.members import NameClaim, Person
 
-Claims: TypeAlias = Mapping[str, object]
+type Claims = Mapping[str, object]
 _GOOGLE: Final = "https://accounts.google.com"
 _HASHES: Final = ("sha256", "sha384", "sha512")
 """The hash functions that may have produced an ID token's `at_hash` claim.

@@ -11,7 +11,7 @@ import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote, quote_plus
 
 import msgspec
@@ -70,9 +70,6 @@ class _DeviceResponse(_Response, frozen=True):
     """Google's name for `verification_uri`."""
     expires_in: float = 300.0
     interval: float = 5.0
-
-
-A = TypeVar("A", bound=_Response)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +151,7 @@ class Client:
             raise errors.Unavailable("the provider's userinfo has no sub; have it send that claim")
         return claims
 
-    def _post(self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
+    def _post[A: _Response](self, url: str, fields: Mapping[str, str], shape: type[A]) -> A:
         if not self.secret:
             return self.web.post(url, {**fields, "client_id": self.client_id}, shape)
         secret = self.secret.reveal().decode()

@@ -13,7 +13,7 @@ from hashlib import sha256
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from threading import Thread
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from strongroom.cluster.features.sign_on.client import (
@@ -27,8 +27,6 @@ from strongroom.cluster.features.sign_on.client import (
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.api.sign_on import DeviceCode
 from strongroom.cluster.protocol.errors import Conflict
-
-T = TypeVar("T")
 
 # In a browser: authorisation code with PKCE, and a redirect to this machine. The redirect carries a
 # code that is worth nothing without the verifier, which stays in this process. `state` ties it to
@@ -168,7 +166,7 @@ _LONGEST_S: Final = 900.0
 _SHORTEST_S: Final = 0.1
 
 
-def by_device_code(
+def by_device_code[T](
     start: Callable[[str], DeviceCode],
     redeem: Callable[[Mapping[str, str]], T | str],
     clock: Clock,

@@ -9,7 +9,7 @@ import webbrowser
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from threading import Thread
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from strongroom.cluster.client.context_files import has_browser
@@ -26,8 +26,6 @@ from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown, P
 
 TRIES: Final = 3
 """How many times to send a login request whose response gets lost. Retrying is safe."""
-
-R = TypeVar("R")
 
 
 def sign_on_at_provider(
@@ -99,7 +97,7 @@ class _Exchange:
         login = api.Login(id_token=tokens.id_token, csr=self.csr, access_token=access_token)
         return self._send(api.log_in(body=login.without_defaults()))
 
-    def _send(self, request: ApiRequest[R]) -> R:
+    def _send[R](self, request: ApiRequest[R]) -> R:
         for _ in range(TRIES):
             try:
                 return self.cluster.send(request)

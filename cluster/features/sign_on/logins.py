@@ -12,7 +12,7 @@ import asyncio
 import hashlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -52,8 +52,6 @@ LONGEST_WAIT_S: Final = 25.0
 
 It is shorter than the time for which the CLI waits for the manager's response.
 """
-
-T = TypeVar("T")
 
 
 class Logins:
@@ -215,7 +213,7 @@ class Logins:
             secret_in_form=sign_on.client_secret_in_form,
         )
 
-    async def _call(self, call: Callable[[], T]) -> T:
+    async def _call[T](self, call: Callable[[], T]) -> T:
         try:
             async with asyncio.timeout(LONGEST_WAIT_S):
                 return await asyncio.get_running_loop().run_in_executor(self._threads, call)

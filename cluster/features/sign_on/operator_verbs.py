@@ -64,7 +64,7 @@ def add_verbs(verbs: Verbs) -> None:
     login.set_defaults(run=_login)
 
 
-def _login_address(text: str) -> "LoginAddress":
+def _login_address(text: str) -> LoginAddress:
     from strongroom.cluster.features.sign_on.login_address import LoginAddress
 
     return LoginAddress.parse(text)

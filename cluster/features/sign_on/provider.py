@@ -8,7 +8,7 @@ Discovery 1.0, RFC 6749.
 import re
 import socket
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
@@ -32,8 +32,6 @@ _PERMANENT: Final = re.compile(
 
 Examples are an untrusted certificate, an unknown host, a malformed response and a bad proxy URL.
 """
-
-T = TypeVar("T")
 
 
 class Provider(msgspec.Struct, frozen=True):
@@ -75,7 +73,7 @@ class Web:
             https_target(url)
         return found
 
-    def get(self, url: str, shape: type[T], headers: Mapping[str, str] | None = None) -> T:
+    def get[T](self, url: str, shape: type[T], headers: Mapping[str, str] | None = None) -> T:
         """Fetch the JSON document at `url`, and decode it as the type `shape`."""
         status, body = self._call("GET", url, None, headers or {})
         if status != _OK:
@@ -83,7 +81,7 @@ class Web:
             raise Unavailable(f"the provider answers {url} with status {status}; check {advice}")
         return _read(body, shape)
 
-    def post(
+    def post[T](
         self,
         url: str,
         fields: Mapping[str, str],
@@ -177,7 +175,7 @@ def _read_limited_body(response: https_client.LineStream) -> bytes:
     return bytes(body)
 
 
-def _read(body: bytes, shape: type[T]) -> T:
+def _read[T](body: bytes, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=shape)
     except UNDECODABLE:

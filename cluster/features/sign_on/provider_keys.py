@@ -76,7 +76,7 @@ class ProviderKeys:
             f"the ID token is signed by a key that the provider does not publish; {advice}"
         )
 
-    async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
+    async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> KeySet:
         """Return the identity provider's signing keys.
 
         `oldest_s` is the age in seconds at which cached keys are fetched again. Raises Unavailable
@@ -88,7 +88,7 @@ class ProviderKeys:
         """Return the provider's discovery document. Raises Unavailable if the fetch fails."""
         return (await self._get(sign_on, CACHE_TTL_S))[0]
 
-    async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> "tuple[Provider, KeySet]":
+    async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> tuple[Provider, KeySet]:
         cache_key = (sign_on.issuer, sign_on.authorities)
         async with self._fetching:
             age_s = self._clock.monotonic_s() - self._fetched_s
@@ -112,7 +112,7 @@ class ProviderKeys:
 
 def _fetch_provider_and_keys(
     issuer: str, authorities: str, clock: Clock
-) -> "tuple[Provider, KeySet]":
+) -> tuple[Provider, KeySet]:
     from strongroom.cluster.features.sign_on.id_token import read_keys  # as above
 
     web = Web(authorities, clock)

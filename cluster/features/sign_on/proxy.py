@@ -43,7 +43,7 @@ def open_tunnel(
     except OSError as error:
         refused = _STATUS.match(str(error))
         reason = f"status {refused[1]}" if refused else error.strerror or "no answer in time"
-    except (HTTPException, UnicodeError):
+    except HTTPException, UnicodeError:
         reason = "it is not an HTTP proxy"
     connection.close()
     raise Unavailable(reason)
@@ -57,7 +57,7 @@ def _read_proxy(proxy: str, timeout_s: float) -> tuple[HTTPConnection, dict[str,
             raise malformed
         connection = HTTPConnection(parts.hostname, parts.port or _HTTP_PORT, timeout_s)
         login = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}".encode()
-    except (ValueError, HTTPException):
+    except ValueError, HTTPException:
         raise malformed from None
     if parts.username is None:
         return connection, {}

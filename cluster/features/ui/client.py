@@ -7,7 +7,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.retained_files import SEEING_ALL
@@ -22,9 +22,6 @@ REFUSED_FOR: Final = timedelta(minutes=5)
 
 Denied requests are audited, so frequent retries would flood the audit log.
 """
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class PageClient:
@@ -49,13 +46,13 @@ class PageClient:
         """Whether the operator's role sees nodes, operators and the audit log."""
         return self.context.role in SEEING_ALL
 
-    def send(self, request: ApiRequest[R]) -> R:
+    def send[R](self, request: ApiRequest[R]) -> R:
         """Send a GET request to a manager, and return the response."""
         if request.method != "GET":
             raise InvariantViolation("the web page only reads")
         return self._connection.send(request)
 
-    def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
+    def send_if_permitted[R](self, what: str, request: ApiRequest[R]) -> R | None:
         """Send `request` and return the response, or None if permission is denied.
 
         `what` names the requested data, so that the page can tell the operator which data is
@@ -67,7 +64,7 @@ class PageClient:
             self.hidden.append(what)
             return None
 
-    def send_optional(self, request: ApiRequest[R]) -> R | None:
+    def send_optional[R](self, request: ApiRequest[R]) -> R | None:
         """Send `request` and return the response, or None on PermissionDenied or NotFound."""
         key = f"refused {request.target}"
         if key in self.cache and self.now() < self.cache[key] + REFUSED_FOR:
@@ -80,7 +77,7 @@ class PageClient:
             pass
         return None
 
-    def each(self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
+    def each[T, R](self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
         """Call `fetch` on each item of `wanted` in parallel, and return the results in order."""
         with ThreadPoolExecutor(AT_ONCE) as threads:
             return list(threads.map(fetch, wanted))

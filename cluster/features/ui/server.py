@@ -83,7 +83,7 @@ def _resolve_addresses(name: str) -> list[tuple[socket.AddressFamily, str]]:
     """Resolve a host name to (address family, address) pairs."""
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise Conflict(_STRANGE.format(name=name[:64])) from None
     return [(family, str(address[0])) for family, _, _, _, address in found]
 

@@ -17,7 +17,7 @@ import asyncio
 import shutil
 from base64 import b64decode
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from cryptography import x509
@@ -55,8 +55,6 @@ ROLE_TIMEOUT_S: Final = 10.0
 ADMISSION_ATTEMPTS: Final = 25
 PEER_PROBES: Final = 10
 RETRY_S: Final = 0.2
-
-R = TypeVar("R")
 
 
 class _Pending(msgspec.Struct, frozen=True):
@@ -157,7 +155,7 @@ class Joiner:
         token: JoinToken,
         unlock_key: unlock.UnlockKey,
         contents: unlock.SealFileContents,
-        pending: "_Pending",
+        pending: _Pending,
     ) -> api.ManagerJoinRequest:
         csr = make_csr(key_from_pem(contents.tls_key.reveal()))
         return api.ManagerJoinRequest(
@@ -189,7 +187,7 @@ class Joiner:
         """
         self._send(admitted, manager_api.promote_manager())
 
-    def _send(self, admitted: Admitted, request: ApiRequest[R]) -> R:
+    def _send[R](self, admitted: Admitted, request: ApiRequest[R]) -> R:
         """Send a request with this manager's new certificate."""
         contents = admitted.contents
         context = client_context(

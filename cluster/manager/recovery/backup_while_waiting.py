@@ -40,7 +40,7 @@ class BackupWhileWaiting:
     lock: asyncio.Lock
     """The lock that serialises all changes of the manager's state."""
 
-    async def create(self) -> AsyncGenerator[bytes, None]:
+    async def create(self) -> AsyncGenerator[bytes]:
         """Return a generator of the backup's chunks, as soon as the first chunk is ready.
 
         Raises Locked if the manager is locked, Unavailable if the cluster has not lost its quorum,
@@ -50,7 +50,7 @@ class BackupWhileWaiting:
         await anext(parts)
         return parts
 
-    async def _stream(self) -> AsyncGenerator[bytes, None]:
+    async def _stream(self) -> AsyncGenerator[bytes]:
         """Yield b"" to signal that the backup is ready, then yield the backup's chunks.
 
         A separate asyncio task produces the chunks, so that cleanup runs even if the client

@@ -191,7 +191,7 @@ class RekeyedBackup(OpenBackup):
         """Return the cluster's record and the record of the new control CA."""
         return self.cluster, next(record for record in self.authorities if record.role == "control")
 
-    def entries(self) -> Generator[Sealed, None, None]:
+    def entries(self) -> Generator[Sealed]:
         """Yield the backup's re-encrypted records, followed by its audit records in commit order.
 
         Raises IntegrityError if the backup is damaged.

@@ -255,7 +255,7 @@ async def _has_quorum(started: engine_start.StartedEngine) -> bool:
     try:
         async with asyncio.timeout(QUORUM_POLL_S):
             await started.engine.barrier()
-    except (errors.ClusterError, TimeoutError):
+    except errors.ClusterError, TimeoutError:
         return False
     return True
 

@@ -12,7 +12,6 @@ from typing import (
     Any,
     Literal,
     NotRequired,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -21,14 +20,12 @@ from typing import (
 
 from strongroom.cluster.protocol.errors import MalformedMessage
 
-T = TypeVar("T")
-
 
 class _CheckedObject(dict[str, object]):
     """A JSON object that raises MalformedMessage when a missing or mistyped field is read."""
 
     __slots__ = ("fields",)
-    fields: Mapping[str, "_Declared"]
+    fields: Mapping[str, _Declared]
 
     def __getitem__(self, key: str) -> object:
         if key not in self:
@@ -60,7 +57,7 @@ def checked_response(content: Mapping[str, object], declared: object) -> object:
     return _declare(declared).check(content, "")
 
 
-def present(value: T | None, key: str) -> T:
+def present[T](value: T | None, key: str) -> T:
     """Return `value`, a response field that must be present (not None).
 
     Raises MalformedMessage if `value` is None. `key` is the field's name, for the error message.
@@ -110,7 +107,7 @@ class _Declared:
         raise _invalid_field(key)
 
     @cached_property
-    def _fields(self) -> Mapping[str, "_Declared"] | None:
+    def _fields(self) -> Mapping[str, _Declared] | None:
         """The type checkers for the fields of a TypedDict annotation, keyed by field name.
 
         The fields of a union's TypedDicts are merged. The result is None for other annotations.
@@ -123,14 +120,14 @@ class _Declared:
         return {name: _declare(*hints) for name, hints in fields.items()} if objects else None
 
     @cached_property
-    def _list_items(self) -> "_Declared | None":
+    def _list_items(self) -> _Declared | None:
         return self._declare_items(list)
 
     @cached_property
-    def _dict_items(self) -> "_Declared | None":
+    def _dict_items(self) -> _Declared | None:
         return self._declare_items(dict)
 
-    def _declare_items(self, container: type) -> "_Declared | None":
+    def _declare_items(self, container: type) -> _Declared | None:
         hints = [get_args(kind)[-1] for kind in self._types if get_origin(kind) is container]
         return _declare(*hints) if hints else None
 

@@ -26,13 +26,10 @@ from enum import Enum
 from typing import (
     Any,
     Final,
-    Generic,
     Literal,
     NotRequired,
-    ParamSpec,
     Self,
     TypedDict,
-    TypeVar,
     cast,
     dataclass_transform,
     get_args,
@@ -43,10 +40,6 @@ from strongroom.cluster.protocol.api.checked import checked_response
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
 from strongroom.cluster.protocol.responses import parse_line
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-
-P = ParamSpec("P")
-R_co = TypeVar("R_co", covariant=True)
-Line = TypeVar("Line")
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 Listener = Literal["api", "join", "metrics", "admin"]
@@ -110,7 +103,7 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         cls, fields = type(self), vars(self).items()
         return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
-    def over(self, base: "Body | Mapping[str, object] | None") -> Self:
+    def over(self, base: Body | Mapping[str, object] | None) -> Self:
         """Return a new body that merges this body over `base`, like `{**base, **self}`.
 
         `base` may come from a newer manager, and have fields that this client does not know. Those
@@ -178,17 +171,17 @@ class ErrorLine(TypedDict):
     error: StreamError
 
 
-class ApiRequest(Generic[R_co]):
+class ApiRequest[R]:
     """A request that is ready to be sent, and the type of its response."""
 
     def __init__(
         self,
-        declared: "Operation[..., R_co]",
+        declared: Operation[..., R],
         path: str,
         query: list[tuple[str, str]],
         body: Body | SecretBytes | bytes | None,
     ) -> None:
-        self.operation = declared
+        self.operation: Final = declared
         self.method = declared.method
         self.path = path
         self.query = query
@@ -216,11 +209,11 @@ class ApiRequest(Generic[R_co]):
         except UnicodeEncodeError:
             raise InvalidRequest(_NOT_UTF8) from None
 
-    def typed_response(self, content: Mapping[str, object]) -> R_co:
+    def typed_response(self, content: Mapping[str, object]) -> R:
         """Return a parsed response as the declared type; its fields are checked when read."""
-        return cast("R_co", checked_response(content, self.operation.response))
+        return cast("R", checked_response(content, self.operation.response))
 
-    def parse_line(self: "ApiRequest[Iterator[Line]]", line: bytes, what: str) -> Line:
+    def parse_line[Line](self: ApiRequest[Iterator[Line]], line: bytes, what: str) -> Line:
         """Parse one JSON line of a streamed response.
 
         If the manager sent an error in that line, the error is raised. `what` names the stream in
@@ -230,12 +223,12 @@ class ApiRequest(Generic[R_co]):
         return cast("Line", checked_response(parse_line(line, what), declared))
 
 
-class Operation(Generic[P, R_co]):
+class Operation[**P, R]:
     """A declared API operation. Calling it builds an `ApiRequest` without sending it."""
 
     def __init__(
         self,
-        function: Callable[P, R_co],
+        function: Callable[P, R],
         method: Method,
         path: str,
         status: int,
@@ -243,7 +236,7 @@ class Operation(Generic[P, R_co]):
         other_statuses: Mapping[int, str],
         media_type: str,
     ) -> None:
-        self.function = function
+        self.function: Final = function
         self.name = function.__name__
         self.method = method
         self.path = path
@@ -260,7 +253,7 @@ class Operation(Generic[P, R_co]):
         self.body: Any = self.types.pop("body", None)
         self.query_parameters = [name for name in self.types if name not in self.path_parameters]
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R_co]:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R]:
         """Build an `ApiRequest` for this operation from the arguments.
 
         The query string leaves out None and default values. Each path argument must be non-empty,
@@ -279,7 +272,7 @@ class Operation(Generic[P, R_co]):
         return ApiRequest(self, self.path.format_map(segments), query, body)
 
 
-def operation(
+def operation[**P, R](
     method: Method,
     path: str,
     *,
@@ -287,7 +280,7 @@ def operation(
     listener: Listener = "api",
     other_statuses: Mapping[int, str] | None = None,
     media_type: str = "",
-) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
+) -> Callable[[Callable[P, R]], Operation[P, R]]:
     """Return a decorator that declares an API operation from a function's signature.
 
     - `status` is the HTTP status of a successful response.

@@ -184,7 +184,7 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
             config=of.config,
         )
 
-    def with_receipts(self, changed: Mapping[int, ReceiptRecord]) -> "DeliveryRecord":
+    def with_receipts(self, changed: Mapping[int, ReceiptRecord]) -> DeliveryRecord:
         """Return a copy of this record in which some receipts are replaced.
 
         `changed` maps a position in `states` to the new receipt for that position.
@@ -194,7 +194,7 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
             states[place] = _state(receipt)
         return msgspec.structs.replace(self, states=tuple(states))
 
-    def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
+    def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> DeliveryRecord | None:
         """Return a copy of this record with only the `retained` versions and their receipts.
 
         The keys of `retained` are indexes into `versions`. Its values replace those entries.

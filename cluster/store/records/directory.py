@@ -44,7 +44,7 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     @property
-    def settings(self) -> "Directory":
+    def settings(self) -> Directory:
         """A copy with only the LDAP settings, without the status fields `failure` and `doubts`."""
         return msgspec.structs.replace(self, failure="", doubts=())
 

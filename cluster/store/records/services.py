@@ -382,7 +382,7 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
         """Why the node may still need this ended task's files, or None if it does not need them."""
         return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
 
-    def with_files_state(self, state: FormerTaskState) -> "EndedTask":
+    def with_files_state(self, state: FormerTaskState) -> EndedTask:
         """Return a copy of this ended task with `state` as the state of its files.
 
         The state is stored as a sentence in `reason`, such as "node n1 is down".

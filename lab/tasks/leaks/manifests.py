@@ -77,7 +77,7 @@ def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> N
         deployment.faults.append(
             f"the manifests cannot be applied: {error} is missing; {_SUPPORTED}"
         )
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         deployment.faults.append("a field of a manifest has the wrong type; check the indentation")
     except yaml.YAMLError as error:
         deployment.faults.append(f"the manifests cannot be applied; check the indentation: {error}")

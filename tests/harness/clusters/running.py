@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import pytest
 from cryptography import x509
@@ -46,7 +46,6 @@ _DECODING: Final = threading.Lock()
 TRUST_DOMAIN: Final = "test.strongroom"
 TIMEOUT_S: Final = 90.0
 """The default timeout for waits. It is generous, because tests do not measure speed."""
-T = TypeVar("T")
 SCRIPTS: Final = Path(sys.executable).parent
 
 Body = bytes | Mapping[str, Any] | None
@@ -114,7 +113,7 @@ def parse_node_id(credential: Credential) -> str:
     return uri.rpartition("/")[2]
 
 
-def wait_until(
+def wait_until[T](
     holds: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S, *, max_pause_s: float = 0.25
 ) -> T:
     """Poll `holds` and return its first truthy result; on timeout, fail with the text `what`.
@@ -324,7 +323,7 @@ class AgentProcess(Process):
         """Return the content of a service's secret file, or None if the file does not exist."""
         try:
             return (self.mount(service) / target).read_bytes()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
 

@@ -7,7 +7,7 @@ import ssl
 import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import uvicorn
 
@@ -18,7 +18,6 @@ from strongroom.cluster.host.system import Clock
 from tests.harness.components.authority import TRUST_DOMAIN
 from tests.harness.polling import poll_until
 
-T = TypeVar("T")
 Scope = dict[str, Any]
 Receive = Callable[[], Awaitable[dict[str, Any]]]
 Send = Callable[[dict[str, Any]], Awaitable[None]]
@@ -47,7 +46,7 @@ class RunningListener:
         """Return how many connections are registered, with and without a certificate."""
         return self.registry.total() + len(self.registry._anonymous)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call `function` on the listener's event loop, and return its result."""
 
         async def run() -> T:

@@ -40,7 +40,7 @@ class _MainProcess:
 class Container(Process):
     """A container's main process."""
 
-    engine: "Engine"
+    engine: Engine
     """The container engine that runs this container."""
 
     @property

@@ -16,7 +16,7 @@ class ManualClock(Clock):
         self._boottime_s = 5_000.0
 
     @classmethod
-    def from_real_time(cls) -> "ManualClock":
+    def from_real_time(cls) -> ManualClock:
         """Return a manual clock that starts at the real clock's current readings."""
         real = Clock()
         made = cls(real.now())

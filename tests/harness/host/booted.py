@@ -1,17 +1,20 @@
 """Machines that boot: systemd is process 1 of a container, and an ordinary user has sudo.
 
-A machine has this machine's /usr, read-only, and a disk of its own for everything else. Its network
-is that of a `MachineNetwork`, which reaches nothing outside. Given a venv, the user has it in
-`~/strongroom-venv`, as after the README's installation. Needs root, systemd-nspawn and sudo.
+A machine has this machine's /usr, read-only, and a disk of its own for everything else. Its
+`python3` is the tests' Python. Its network is that of a `MachineNetwork`, which reaches nothing
+outside. Given a venv, the user has it in `~/strongroom-venv`, as after the README's installation.
+Needs root, systemd-nspawn and sudo.
 """
 
 import contextlib
 import os
 import shutil
 import signal
+import stat
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,6 +33,8 @@ USER: Final = "ada"
 UID: Final = 1500
 HOME: Final = f"/home/{USER}"
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_PYTHON: Final = Path(sys.executable).resolve()
+_COPYING: Final = threading.Lock()
 _COPIED: Final = ("alternatives", "ld.so.cache", "os-release")
 _FILES: Final = {
     "passwd": f"root:x:0:0::/root:/bin/bash\n{USER}:x:{UID}:{UID}::{HOME}:/bin/bash\n",
@@ -83,6 +88,8 @@ class BootedMachine:
         self.home = self.disk / HOME.lstrip("/")
         self.usr_changes = self.disk / "usr-changes"
         """A directory that, if it exists, is overlaid on /usr at the next boot."""
+        self._python_changes = self.disk / "python-changes"
+        self._has_python = True
         self.nspawn_flags: list[str] = []
         """Extra flags for systemd-nspawn at the next boot."""
         self.moved_s = 0.0, 0.0
@@ -105,7 +112,7 @@ class BootedMachine:
     def set_calendar(self, days: int) -> None:
         """Shift the date that Strongroom's programs see on this machine by `days`.
 
-        The first call installs libfaketime, so it must come before the programs start.
+        The first call installs libfaketime, so it must come before the machine boots.
         """
         (self.disk / "etc/calendar.new").write_text(f"{days:+}d\n")
         (self.disk / "etc/calendar.new").replace(self.disk / "etc/calendar")
@@ -113,7 +120,20 @@ class BootedMachine:
         if not settings.exists():
             shutil.copy(require_faketime(), self.disk / "local/faketime.so")
             settings.mkdir()
-            (settings / "sitecustomize.py").write_text(_WITH_CALENDAR)
+            library = self._python_changes / "lib" / _PYTHON.name
+            library.mkdir(parents=True)
+            for directory in (settings, library):
+                (directory / "sitecustomize.py").write_text(_WITH_CALENDAR)
+
+    def replace_python(self, prefix: Path) -> None:
+        """From the next boot on, have the Python at `prefix` in place of the tests' Python."""
+        shutil.copytree(prefix, self.disk / "local/python", symlinks=True)
+        self.ok("sudo chmod -R go-w /usr/local/python")
+        self.ok("sudo ln -sf /usr/local/python/bin/python3 /usr/local/bin/python3")
+        self._has_python = False
+        if sys.base_prefix == "/usr":
+            (self.usr_changes / "bin").mkdir(parents=True)
+            os.mknod(self.usr_changes / "bin" / _PYTHON.name, stat.S_IFCHR)  # an overlay's deletion
 
     def boot(self) -> None:
         """Start systemd, and wait until it has started the enabled units."""
@@ -122,8 +142,10 @@ class BootedMachine:
         changed = f"--overlay-ro=/usr:{self.usr_changes}:/usr"
         words += [changed if self.usr_changes.exists() else "--bind-ro=/usr"]
         words += [f"--bind={self.disk}/local:/usr/local", *self.nspawn_flags]
-        if sys.base_prefix != "/usr":
-            words += [f"--bind-ro={sys.base_prefix}"]
+        if self._has_python and (prefix := sys.base_prefix) != "/usr":
+            copy = self._copy_python()
+            changed = f"--overlay-ro={copy}:{self._python_changes}:{prefix}"
+            words += [changed if self._python_changes.exists() else f"--bind-ro={copy}:{prefix}"]
         container = self._container = subprocess.Popen(words, stdin=subprocess.DEVNULL)
 
         def has_booted() -> bool:
@@ -176,12 +198,27 @@ class BootedMachine:
     def install_etcd(self) -> None:
         shutil.copy(require_etcd(), self.disk / "local/bin/etcd")
 
+    def _copy_python(self) -> Path:
+        """Return the network's copy of the tests' Python, which only root can change.
+
+        Setup accepts no other, and conda's files can be written by their group.
+        """
+        copy = self._network.home / "python"
+        with _COPYING:
+            if not copy.exists():
+                subprocess.run(
+                    ["cp", "-a", "--no-preserve=ownership", sys.base_prefix, copy], check=True
+                )
+                subprocess.run(["chmod", "-R", "go-w", copy], check=True)
+        return copy
+
     def _write_system(self) -> None:
         for name in ("etc/pam.d", "etc/systemd/system", "local/bin", "opt", "usr/lib", "var"):
             (self.disk / name).mkdir(parents=True)
         (self.disk / "root").mkdir(mode=0o700)
         for name in ("bin", "lib", "lib64", "sbin"):
             (self.disk / name).symlink_to(f"usr/{name}")
+        (self.disk / "local/bin/python3").symlink_to(_PYTHON)
         shutil.copy("/etc/os-release", self.disk / "usr/lib")
         subprocess.run(["cp", "-a", *_COPIED, self.disk / "etc"], cwd="/etc", check=True)
         # With an id this is no first boot, which would enable every unit in /usr.

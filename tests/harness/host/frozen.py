@@ -32,7 +32,7 @@ def _read_thread_states(pid: int) -> list[str]:
     for task in Path(f"/proc/{pid}/task").glob("*/stat"):
         try:
             stat = task.read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         # The name in parentheses may itself hold spaces and parentheses.
         states.append(stat.rpartition(")")[2].split()[0])

@@ -36,7 +36,7 @@ class Machine:
     name: str
     address: str
     home: Path
-    holder: "subprocess.Popen[bytes]"
+    holder: subprocess.Popen[bytes]
     started: dict[str, Process] = field(default_factory=dict)
     """The background processes, by the command that started each."""
 

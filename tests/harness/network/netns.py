@@ -86,7 +86,7 @@ class Network:
 
     hosts: dict[str, Host] = field(default_factory=dict)
     rules: dict[tuple[str, str], Link] = field(default_factory=dict)
-    _switch: "subprocess.Popen[bytes] | None" = None
+    _switch: subprocess.Popen[bytes] | None = None
 
     @classmethod
     def create(cls, names: Iterable[str]) -> Self:

@@ -86,7 +86,7 @@ class ReleaseCluster:
     @classmethod
     def initialise(
         cls, cluster: RunningCluster, manager: Release, commands: Release, *flags: str
-    ) -> "ReleaseCluster":
+    ) -> ReleaseCluster:
         """Start one manager, and run `strongroom init` with the extra `flags`."""
         admin = ReleaseShell(cluster.base / "admin", commands)
         site = cls(cluster, admin, admin.home / "unlock.key")

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from websockets.exceptions import ConnectionClosed, WebSocketException
@@ -55,9 +55,6 @@ from tests.harness.fakes.agent_messages import build_agent_hello, respond_as_age
 
 TIMEOUT_S: Final = 30.0
 _LIST_MEMBERS: Final = b"GET /members HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
-
-R = TypeVar("R", bound=Record)
-T = TypeVar("T")
 
 
 def call_join_listener(
@@ -127,7 +124,7 @@ class Insider:
     @classmethod
     def from_cluster(
         cls, cluster: RunningCluster, manager: ManagerProcess | None = None
-    ) -> "Insider":
+    ) -> Insider:
         """Decrypt the seal file and keyring of `manager`, or the first, with the unlock key."""
         manager = manager or cluster.managers[0]
         key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
@@ -140,7 +137,7 @@ class Insider:
 
         return cls(contents, asyncio.run(_run_on_engine(manager, unwrap)), manager)
 
-    def read_records(self, kind: Kind, shape: type[R]) -> list[R]:
+    def read_records[R: Record](self, kind: Kind, shape: type[R]) -> list[R]:
         """Read and decrypt all stored records of one kind."""
 
         async def read(engine: EtcdEngine) -> list[R]:
@@ -223,7 +220,9 @@ class _FixedSerial(Entropy):
         return (self._serial & ~(1 << 144)).to_bytes(size)
 
 
-async def _run_on_engine(manager: ManagerProcess, work: Callable[[EtcdEngine], Awaitable[T]]) -> T:
+async def _run_on_engine[T](
+    manager: ManagerProcess, work: Callable[[EtcdEngine], Awaitable[T]]
+) -> T:
     socket_path = manager.base / "run" / "engine" / f"{manager.name}.sock:0"
     engine = await EtcdEngine.connect(socket_path, Clock(), Entropy())
     try:
@@ -249,7 +248,7 @@ def send_and_read_all(connection: ssl.SSLSocket | socket.socket, sent: bytes) ->
         connection.sendall(sent)
         while chunk := connection.recv(65_536):
             received += chunk
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         pass
     return received
 
@@ -270,7 +269,7 @@ def request_peer_port(cluster: RunningCluster, credential: Credential | None) ->
             context.wrap_socket(plain, server_hostname="127.0.0.1") as connection,
         ):
             return send_and_read_all(connection, _LIST_MEMBERS)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 
@@ -312,7 +311,7 @@ class RawSession:
         """
         try:
             frame = self._socket.recv(timeout=timeout_s)
-        except (ConnectionClosed, OSError):
+        except ConnectionClosed, OSError:
             return None
         assert isinstance(frame, bytes)
         message = wire.decode_from_manager(frame)

@@ -60,7 +60,7 @@ def _choose_parts(key: bytes) -> list[bytes]:
     return [half, key.splitlines()[2][:24]] if key.startswith(b"-----BEGIN") else [half]
 
 
-def collect_keys(cluster: "RunningCluster") -> dict[str, bytes]:
+def collect_keys(cluster: RunningCluster) -> dict[str, bytes]:
     """Return every key in the first manager's seal file and store, by a descriptive name."""
     unlock_key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
     contents, seal_key = open_seal_file(cluster.managers[0].base / "data" / "seal", unlock_key)

@@ -55,7 +55,7 @@ def _find_undefined_names(source: str) -> set[str]:
         tables += table.get_children()
     used = {name.get_name() for table in tables for name in table.get_symbols() if name.is_global()}
     defined = {name.get_name() for name in module.get_symbols() if name.is_local()}
-    return used - defined - {"__file__", *vars(builtins)}
+    return used - defined - {"__file__", "__conditional_annotations__", *vars(builtins)}
 
 
 def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = ROOT) -> Path:

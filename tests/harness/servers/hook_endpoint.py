@@ -21,7 +21,7 @@ PEM = serialization.Encoding.PEM
 class Authority:
     """A certificate authority for external test servers, independent of the cluster's CAs."""
 
-    def __init__(self, name: str = "third party", parent: "Authority | None" = None) -> None:
+    def __init__(self, name: str = "third party", parent: Authority | None = None) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.name = _build_name(name)
         self.parent = parent

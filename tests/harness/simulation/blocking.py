@@ -95,7 +95,7 @@ class SimulatedWaits:
             while True:
                 try:
                     return real(connection, *args)
-                except (ssl.SSLWantReadError, BlockingIOError):
+                except ssl.SSLWantReadError, BlockingIOError:
                     is_ready = self._wait([connection], (), timeout_s)
                 except ssl.SSLWantWriteError:
                     is_ready = self._wait((), [connection], timeout_s)

@@ -9,7 +9,7 @@ from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, TypeVar, cast
+from typing import Any, Literal, NamedTuple, cast
 from unittest import mock
 
 from structlog.testing import capture_logs
@@ -40,7 +40,6 @@ from tests.harness.simulation.network import MEMBER, acting_as
 from tests.harness.simulation.shared_engine import VERSION, SharedEngine, SharedStore
 from tests.harness.simulation.skipping_loop import TIMEOUT_S, LoopClock, SkippingLoop
 
-R = TypeVar("R")
 MANAGERS = ("m1", "m2", "m3")
 NODES = ("n1", "n2", "n3")
 TRUST_DOMAIN = "test.strongroom"
@@ -134,7 +133,7 @@ class Cluster:
         for name in NODES[:agents]:
             await self.add_node(name)
 
-    async def send(self, request: ApiRequest[R], at: str = "m1") -> R:
+    async def send[R](self, request: ApiRequest[R], at: str = "m1") -> R:
         """Send a request as the admin."""
         body = request.encode_body()
         response = await asyncio.to_thread(
@@ -309,7 +308,7 @@ class Cluster:
         return made
 
 
-def simulate(
+def simulate[R](
     story: Callable[[Cluster], Awaitable[R]], seed: int, managers: int = 3, agents: int = 3
 ) -> R:
     """Run the coroutine function `story` on a new simulated cluster, and return its result."""

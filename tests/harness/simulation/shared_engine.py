@@ -42,7 +42,7 @@ class SharedStore:
     def revision(self) -> int:
         return len(self.history) - 1
 
-    def start(self, name: str, address: str) -> "SharedEngine":
+    def start(self, name: str, address: str) -> SharedEngine:
         """Start a fake etcd member: the cluster's founder, or a member that was already added."""
         if not self.members:
             self.members[address] = api.EngineMember(1, name, address, is_learner=False)
@@ -160,7 +160,7 @@ class SharedEngine:
             (store.duties if isinstance(check, api.StillElected) else store.entries).get(check.key)
             for check in compares
         )
-        if not all(map(api.holds, compares, found)):
+        if not all(map(api.holds, compares, found, strict=True)):
             return api.CompareFailed(found)
         done = store.requests[request_id] = api.Committed(store.commit(operations))
         return done

@@ -28,7 +28,7 @@ def install_lab() -> Iterator[Path]:
         found = install_wheel(Path(place), LAB_EXTRA)
         try:
             subprocess.run([found / "python", "-c", ""], user=ORDINARY, cwd="/", check=True)
-        except (PermissionError, subprocess.CalledProcessError):
+        except PermissionError, subprocess.CalledProcessError:
             pytest.skip("an ordinary account cannot run this Python")
         yield found
 
@@ -70,7 +70,7 @@ class Account:
         identity = {"user": self.uid, "group": self.uid}
         return tour.take_tour(self._lab_command, guess="", env=env, cwd=self.home, **identity)
 
-    def lab(self, *words: str, typed: str = "", **env: str) -> "subprocess.CompletedProcess[str]":
+    def lab(self, *words: str, typed: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [*self._lab_command, *words],
             env={"HOME": str(self.home), "PATH": f"{self.home / 'bin'}:{self.programs}", **env},

@@ -39,7 +39,7 @@ class LabSandbox:
         where = ["--directory", str(layout.state), "--runtime", str(layout.runtime)]
         return [sys.executable, script, *where, "--port", str(self.port), *words]
 
-    def run(self, *words: str, repository: Path = REPOSITORY) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, repository: Path = REPOSITORY) -> subprocess.CompletedProcess[str]:
         return run_to_completion(self.command("--once", *words, repository=repository))
 
     def find_leftovers(self) -> list[str]:
@@ -71,7 +71,7 @@ def create_lab_sandbox() -> Iterator[LabSandbox]:
     shutil.rmtree(root)
 
 
-def run_to_completion(command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+def run_to_completion(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,

@@ -75,7 +75,7 @@ class ClusterWithCallers:
     callers: dict[str, Credential] = field(default_factory=dict)
     rollout: str = ""
 
-    def call_route(self, row: Row, caller: str) -> "ApiResponse | str":
+    def call_route(self, row: Row, caller: str) -> ApiResponse | str:
         """Send the API request that `row` of the authorisation table describes, as `caller`.
 
         Return the response, or the string "tls" if the manager rejected the TLS connection.
@@ -93,7 +93,7 @@ class ClusterWithCallers:
         except Unauthenticated:
             return "tls"
 
-    def _open_session(self, credential: Credential) -> "ApiResponse | str":
+    def _open_session(self, credential: Credential) -> ApiResponse | str:
         try:
             session = RawSession(self.cluster.managers[0], credential)
             session.send(build_hello())

@@ -51,7 +51,7 @@ def list_mounted_files(agent: AgentProcess) -> set[str]:
     return {name for name in FILES if agent.read("lab", name) is not None}
 
 
-def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
+def request_secret(agent: AgentProcess) -> subprocess.Popen[bytes]:
     """Start a process that asks the agent for the secret `short`, as the service `lab`."""
     directory = os.open(agent.run_dir / "workload" / "lab", os.O_PATH)
     try:
@@ -63,7 +63,7 @@ def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
         os.close(directory)
 
 
-def read_response(client: "subprocess.Popen[bytes]") -> tuple[bool, bytes]:
+def read_response(client: subprocess.Popen[bytes]) -> tuple[bool, bytes]:
     """Wait for a `request_secret` process; return whether it succeeded, and the response body."""
     out, _ = client.communicate(timeout=TIMEOUT_S)
     head, _, body = out.partition(b"\n")

@@ -69,7 +69,7 @@ def test_venv_keeps_its_python_interpreter_until_a_different_one_is_requested(ch
 
 
 def test_locked_dependencies_are_reinstalled_after_another_tool_replaced_a_package(checkout):
-    package = checkout / ".venv/lib/python3.11/site-packages/h11-0.16.dist-info"
+    package = checkout / ".venv/lib/python3.14/site-packages/h11-0.16.dist-info"
     package.mkdir(parents=True)
     list_work(checkout, "all", "first")
     package.rename(package.with_name("h11-0.17.dist-info"))

@@ -46,7 +46,7 @@ class CertificateSet:
             leaf = x509.load_pem_x509_certificates(self.chain)[0]
             key = load_pem_private_key(self.key, None)
             authorities = x509.load_pem_x509_certificates(self.authority)
-        except (ValueError, TypeError, IndexError):
+        except ValueError, TypeError, IndexError:
             return "a file of it is not whole"
         if key.public_key() != leaf.public_key():
             return "its key is another certificate's"
@@ -92,7 +92,7 @@ def trust_each_other(first: Credential, other: Credential) -> bool:
 def _is_signed_by(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
     try:
         leaf.verify_directly_issued_by(authority)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True
 

@@ -33,10 +33,10 @@ class _Node:
 
     operation: Operation
     bit: int
-    returns: "_Node | None" = None
+    returns: _Node | None = None
     """In a start event, the end event of the same operation. In an end event, None."""
-    before: "_Node | None" = None
-    after: "_Node | None" = None
+    before: _Node | None = None
+    after: _Node | None = None
 
     def lift(self) -> None:
         """Remove this operation's start and end events from the doubly linked list."""

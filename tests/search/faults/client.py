@@ -72,7 +72,7 @@ class UnresolvedWrite:
     path: str
     body: bytes
     headers: Mapping[str, str]
-    interpret: "Callable[[ApiResponse], Operation] | None"
+    interpret: Callable[[ApiResponse], Operation] | None
 
 
 @dataclass(slots=True)
@@ -207,7 +207,7 @@ class Client:
             )  # fmt: skip
         except Unavailable as error:
             return None, method == "GET" or isinstance(error, OutcomeUnknown)
-        except (ClusterError, OSError):
+        except ClusterError, OSError:
             return None, True
         return _read(reply), True
 

@@ -52,7 +52,7 @@ class Records:
                 found[task["service_id"], task["node_id"]] = files
         return found
 
-    def _files(self, task: Body, rollouts: "Sequence[_OpenRollout]") -> Files:
+    def _files(self, task: Body, rollouts: Sequence[_OpenRollout]) -> Files:
         service = self.tables["service"].get(task["service_id"])
         if service is None or task["state"] != "running":
             return {}
@@ -72,7 +72,7 @@ class Records:
         files: dict[str, tuple[str, int]],
         reference: Body,
         place: Place,
-        rollouts: "Sequence[_OpenRollout]",
+        rollouts: Sequence[_OpenRollout],
     ) -> None:
         secret = self.tables["secret"].get(reference["secret_id"])
         if secret is None:
@@ -178,7 +178,7 @@ class Timeline:
     secret_names: dict[str, str] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, events: Iterable[Event]) -> "Timeline":
+    def of(cls, events: Iterable[Event]) -> Timeline:
         """Build the timeline of each task's expected files by replaying the store's `events`."""
         timeline, records = cls(), Records()
         now: dict[Place, Files] = {}

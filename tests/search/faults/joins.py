@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.clusters.running import SCRIPTS, Process
@@ -19,14 +19,13 @@ from tests.search.faults.workload import BOTH, EVERYWHERE
 if TYPE_CHECKING:
     from tests.search.faults.nemesis import Nemesis
 
-T = TypeVar("T")
 TIMEOUT_S: Final = 300.0
 FILES_S: Final = 20.0
 """How long the test waits for a new node's secret files before it evicts the node anyway."""
 
 
 @contextlib.contextmanager
-def join_agent(nemesis: "Nemesis") -> Iterator[str]:
+def join_agent(nemesis: Nemesis) -> Iterator[str]:
     """Kill a manager while a new node is joining, and retry the join until it succeeds."""
     cluster = nemesis.cluster
     name = nemesis.find_spare_host("n")
@@ -62,7 +61,7 @@ def join_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def join_manager(nemesis: "Nemesis") -> Iterator[str]:
+def join_manager(nemesis: Nemesis) -> Iterator[str]:
     """Kill a random manager while a new manager is joining, and retry the join until it succeeds.
 
     The killed manager may be the new manager itself.
@@ -107,7 +106,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
+def evict_agent(nemesis: Nemesis) -> Iterator[str]:
     """Add a node, wait until it has its secrets, and kill a manager during the node's eviction."""
     cluster = nemesis.cluster
     name = nemesis.find_spare_host("n")
@@ -130,7 +129,7 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
     yield f"{name}, {struck.name} killed"
 
 
-def _create_own_service(nemesis: "Nemesis", node: str) -> str:
+def _create_own_service(nemesis: Nemesis, node: str) -> str:
     """Create a secret and a service that uses it only on `node`; return their shared name.
 
     The test later checks that evicting the node flagged this secret as compromised. The test's
@@ -145,12 +144,12 @@ def _create_own_service(nemesis: "Nemesis", node: str) -> str:
     return name
 
 
-def _create_token(nemesis: "Nemesis", role: str) -> str:
+def _create_token(nemesis: Nemesis, role: str) -> str:
     created = _repeat(nemesis, lambda: nemesis.cluster.ok("POST", "/v1/tokens", {"role": role}))
     return str(created["token"])
 
 
-def _repeat(nemesis: "Nemesis", attempt: Callable[[], T]) -> T:
+def _repeat[T](nemesis: Nemesis, attempt: Callable[[], T]) -> T:
     """Call `attempt` until it raises no AssertionError, for up to `TIMEOUT_S` seconds.
 
     Retries are needed because the managers may still be restarting after the previous fault.

@@ -39,7 +39,7 @@ WIPED_S: Final = 60.0
 
 
 @contextlib.contextmanager
-def expire_duty_lease(nemesis: "Nemesis") -> Iterator[str]:
+def expire_duty_lease(nemesis: Nemesis) -> Iterator[str]:
     """Make the manager that runs background jobs lose its etcd lease, without killing it.
 
     The method is chosen at random: revoke the lease, pause the manager, or isolate the manager.
@@ -52,7 +52,7 @@ def expire_duty_lease(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
+def _revoke_repeatedly(nemesis: Nemesis) -> Iterator[str]:
     """Revoke the etcd lease of the manager that runs background jobs, several times.
 
     The manager notices the loss when it next tries to renew the lease.
@@ -66,7 +66,7 @@ def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
+def _pause_holder(nemesis: Nemesis) -> Iterator[str]:
     """Pause the manager that runs the background jobs until its etcd lease expires.
 
     Its etcd member keeps running. So the manager can still send its pending writes when it resumes,
@@ -85,7 +85,7 @@ def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
+def _isolate_holder(nemesis: Nemesis) -> Iterator[str]:
     """Cut the manager that runs background jobs off from the other managers.
 
     Clients and agents can still reach it.
@@ -102,7 +102,7 @@ def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
+def kill_at_rollout(nemesis: Nemesis) -> Iterator[str]:
     """Send SIGKILL to the manager that drives a rollout, just as the rollout reaches more tasks."""
     struck = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
     queried = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
@@ -122,7 +122,7 @@ def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def expire_file_lease(nemesis: "Nemesis") -> Iterator[str]:
+def expire_file_lease(nemesis: Nemesis) -> Iterator[str]:
     """Disconnect a node until a file's lease expires, and check that the file is wiped.
 
     Sometimes the agent is also paused while the lease expires. It must then wipe the file after it
@@ -152,7 +152,7 @@ def expire_file_lease(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _fetch_released_tasks(
-    nemesis: "Nemesis", queried: list[FaultManager]
+    nemesis: Nemesis, queried: list[FaultManager]
 ) -> set[tuple[str, str, str]] | None:
     """Return the tasks that the unfinished rollouts have reached so far.
 
@@ -172,7 +172,7 @@ def _fetch_released_tasks(
     return None
 
 
-def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
+def _find_holder(nemesis: Nemesis, what: str = "holder") -> FaultManager | None:
     """Return the manager that runs background jobs according to etcd, or None if it is unknown.
 
     `what` is the action for `engine_control`. "holder" only looks the manager up; "revoke" also
@@ -206,7 +206,7 @@ def _run_engine_control(manager: FaultManager, what: str) -> str | None:
     return None
 
 
-def _find_manager_by_id(nemesis: "Nemesis", manager_id: str) -> FaultManager | None:
+def _find_manager_by_id(nemesis: Nemesis, manager_id: str) -> FaultManager | None:
     with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
         listed = nemesis.cluster.call("GET", "/v1/managers").body["managers"]
         names = {manager["id"]: manager["name"] for manager in listed}

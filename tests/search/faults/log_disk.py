@@ -91,7 +91,7 @@ def get_wal_directory(manager: FaultManager) -> Path:
 
 
 @contextlib.contextmanager
-def break_wal(nemesis: "Nemesis") -> Iterator[str]:
+def break_wal(nemesis: Nemesis) -> Iterator[str]:
     """Make every write and fsync on one etcd member's write-ahead log fail with EIO.
 
     The member's other files keep working. When the fault ends, the log works again, but its
@@ -115,7 +115,7 @@ def break_wal(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def detach_disk(nemesis: "Nemesis") -> Iterator[str]:
+def detach_disk(nemesis: Nemesis) -> Iterator[str]:
     """Unmount a running manager's disk, and kill the manager's etcd process.
 
     systemd unmounts the file systems of a lost device in the same way. When the fault ends, the
@@ -166,7 +166,7 @@ def _is_running(pid: int) -> bool:
         return False
 
 
-def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
+def _wait_for_open_log(nemesis: Nemesis, manager: FaultManager) -> int:
     """Wait until the etcd process of `manager` has opened its write-ahead log.
 
     Returns the pid of that process, or 0 after a timeout.
@@ -180,7 +180,7 @@ def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
     return 0
 
 
-def _wait_for_quorum(nemesis: "Nemesis", manager: FaultManager) -> None:
+def _wait_for_quorum(nemesis: Nemesis, manager: FaultManager) -> None:
     """Wait until a manager's etcd responds to a read that needs a quorum."""
     until = time.monotonic() + STARTS_S
     while not engine_responds(manager) and time.monotonic() < until:

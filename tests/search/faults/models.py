@@ -20,7 +20,7 @@ IMPOSSIBLE: Final = "impossible"
 Step = Callable[[State, Operation], "State | Literal['impossible']"]
 
 
-def step(state: State, operation: Operation) -> "State | Literal['impossible']":
+def step(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Apply `operation` to `state`, and return the new state.
 
     Returns IMPOSSIBLE if the operation's recorded response contradicts `state`.
@@ -28,13 +28,13 @@ def step(state: State, operation: Operation) -> "State | Literal['impossible']":
     return _STEPS[operation.action](state, operation)
 
 
-def _create(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _create(state: State, operation: Operation) -> State | Literal["impossible"]:
     if operation.outcome == "fail":
         return state if operation.error != "already_exists" or state is not None else IMPOSSIBLE
     return (1, operation.argument, "") if state is None else IMPOSSIBLE
 
 
-def _inherit(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _inherit(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Model a restore, in which an object inherits its state from the backup.
 
     `operation` carries that state, and the earlier `state` is ignored.
@@ -42,7 +42,7 @@ def _inherit(state: State, operation: Operation) -> "State | Literal['impossible
     return None if operation.result is None else (operation.result, operation.argument, "")
 
 
-def _write(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _write(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Model a secret's rotation or a service's update.
 
     A successful response must contain the next version or spec number.
@@ -57,7 +57,7 @@ def _write(state: State, operation: Operation) -> "State | Literal['impossible']
     return (number, operation.argument, state[1])
 
 
-def _rollback(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _rollback(state: State, operation: Operation) -> State | Literal["impossible"]:
     if operation.outcome == "fail":
         return _check_refusal(state, operation)
     if state is None or not state[2]:
@@ -68,7 +68,7 @@ def _rollback(state: State, operation: Operation) -> "State | Literal['impossibl
     return (number, state[2], state[1])
 
 
-def _restore(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _restore(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Model a secret's rollback: the previous value becomes primary, and no version is added."""
     if operation.outcome == "fail":
         return _check_refusal(state, operation)
@@ -77,7 +77,7 @@ def _restore(state: State, operation: Operation) -> "State | Literal['impossible
     return (state[0], state[2], state[1])
 
 
-def _check_refusal(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _check_refusal(state: State, operation: Operation) -> State | Literal["impossible"]:
     match operation.error:
         case "stale_version":
             # A write without a compare is retried only a few times, and may lose every race.
@@ -93,18 +93,18 @@ def _check_refusal(state: State, operation: Operation) -> "State | Literal['impo
     return state if holds else IMPOSSIBLE
 
 
-def _assign(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _assign(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Model a write that overwrites an unversioned value, such as a node's label."""
     return state if operation.outcome == "fail" else (0, operation.argument, "")
 
 
-def _remove(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _remove(state: State, operation: Operation) -> State | Literal["impossible"]:
     if operation.outcome == "fail":
         return _check_refusal(state, operation)
     return None if state is not None else IMPOSSIBLE
 
 
-def _read(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _read(state: State, operation: Operation) -> State | Literal["impossible"]:
     if operation.outcome != "ok":
         return state
     if state is None:
@@ -113,7 +113,7 @@ def _read(state: State, operation: Operation) -> "State | Literal['impossible']"
     return state if operation.result == state[0] and right_content else IMPOSSIBLE
 
 
-def _issue(state: State, operation: Operation) -> "State | Literal['impossible']":
+def _issue(state: State, operation: Operation) -> State | Literal["impossible"]:
     """Model a node's request for a secret: the node must get the secret's current value."""
     if operation.outcome != "ok":
         return state

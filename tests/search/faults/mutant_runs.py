@@ -86,7 +86,7 @@ class Run:
     violations: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, code: int, printed: str) -> "Run":
+    def of(cls, code: int, printed: str) -> Run:
         """Build a Run from the harness's exit code and output."""
         lines = (line for line in printed.splitlines() if line.startswith(MARK))
         return cls(code, tuple(line.removeprefix(MARK) for line in lines))

@@ -429,7 +429,7 @@ def _exhaust_quota(nemesis: Nemesis) -> Iterator[str]:
     raise AssertionError(f"{struck.name} cannot free space: {response}")
 
 
-def _start_engine_control(manager: FaultManager, what: str) -> "subprocess.Popen[bytes]":
+def _start_engine_control(manager: FaultManager, what: str) -> subprocess.Popen[bytes]:
     argv = [
         sys.executable,
         "-m",

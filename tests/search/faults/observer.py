@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.harness.clusters.running import AgentProcess
 from tests.search.faults.workload import extract_mark
@@ -18,7 +18,6 @@ from tests.search.faults.workload import extract_mark
 POLL_S: Final = 0.1
 BROKEN: Final = "broken"
 
-T = TypeVar("T")
 Place = tuple[str, str, str]
 """Identifies a secret file by the names of its agent, its service and the file itself."""
 
@@ -38,7 +37,7 @@ class FileChange:
     mark: str
 
 
-def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
+def read_in_place[T](place: Path, read: Callable[[], T]) -> T | None:
     """Return the result of `read()`, a function that reads the file or directory at `place`.
 
     If `place` was replaced during the call, the call is repeated. An agent empties the files that
@@ -47,7 +46,7 @@ def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
     while (before := _read_identity(place)) is not None:
         try:
             content = read()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             content = None
         if _read_identity(place) == before:
             return content
@@ -57,7 +56,7 @@ def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
 def _read_identity(place: Path) -> tuple[int, int] | None:
     try:
         found = place.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return found.st_dev, found.st_ino
 

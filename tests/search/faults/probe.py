@@ -64,7 +64,7 @@ class Probe:
                     self._identity = renew_expired(self._identity, self._data)
             try:
                 await self._visit(self._random.choice(addresses))
-            except (OSError, TimeoutError, WebSocketException):
+            except OSError, TimeoutError, WebSocketException:
                 await asyncio.sleep(self._random.uniform(0.1, 1.0))
 
     async def _visit(self, address: str) -> None:

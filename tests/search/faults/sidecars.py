@@ -29,7 +29,7 @@ class Sidecars:
 
     cluster: FaultCluster
     seed: int
-    _children: list["subprocess.Popen[bytes]"] = field(default_factory=list)
+    _children: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
     @property
     def watch_log(self) -> Path:

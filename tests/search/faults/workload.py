@@ -211,7 +211,7 @@ class Workload:
             self._issue_callers[name] = IssueCaller(node_id)
         return self._issue_callers[name]
 
-    def _run(self, name: str, act: Callable[["Actions"], None], pause_s: float) -> None:
+    def _run(self, name: str, act: Callable[[Actions], None], pause_s: float) -> None:
         client = self.client(name)
         user = Actions(self, client)
         try:

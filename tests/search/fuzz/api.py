@@ -102,7 +102,7 @@ class Judge:
                 case.formatted_path + (f"?{query}" if query else ""),
                 body=content, context=self._context, trust_domain=TRUST_DOMAIN, timeout_s=60,
             )  # fmt: skip
-        except (InvalidRequest, MalformedMessage):
+        except InvalidRequest, MalformedMessage:
             self.statuses["not sent"] += 1  # h11 does not write such a path
             return
         except ClusterError as error:

@@ -46,7 +46,7 @@ class Search:
     kinds: Collection[str]
     without: Collection[str]
     """The words given with `--without`. A test step that contains any of them is skipped."""
-    is_over: Callable[["Search"], bool]
+    is_over: Callable[[Search], bool]
     stories: int = 0
     steps: int = 0
     deaths: int = 0

@@ -26,10 +26,10 @@ class File:
     gid: int
     mode: int
     lease_s: float = inf
-    inserts: tuple["File", ...] = ()
+    inserts: tuple[File, ...] = ()
 
     @property
-    def parts(self) -> tuple["File", ...]:
+    def parts(self) -> tuple[File, ...]:
         return self, *self.inserts
 
     @property
@@ -195,7 +195,7 @@ class Model:
             elif now_s >= until_s:
                 self._end(file, "replaced")
 
-    def follow_mount(self, mount: "Model") -> None:
+    def follow_mount(self, mount: Model) -> None:
         """Update this model of a volume, which is a copy of the service's `mount`.
 
         A secret that must be gone from `mount` must be gone from the volume too.

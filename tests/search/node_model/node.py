@@ -178,7 +178,7 @@ class Node:
             self._granted_s = self.now_s
         try:
             turn = self._receive(self.agent)
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             if not self.calls_left:
                 raise Violation("agent-fails", "its process has ended") from None
             self.deaths += 1

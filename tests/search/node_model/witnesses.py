@@ -43,7 +43,7 @@ def read_paths(paths: Iterable[str]) -> dict[str, bytes | Inode]:
         except BlockingIOError:
             status = os.stat(path)  # noqa: PTH116  # paths are plain text here, for speed
             found[path] = status.st_dev, status.st_ino
-        except (PermissionError, FileNotFoundError):
+        except PermissionError, FileNotFoundError:
             continue
         else:
             found[path] = os.read(fd, 65_536)
@@ -78,7 +78,7 @@ def hold(path: str, grip: str) -> tuple[int, str] | None:
             fcntl.lockf(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
         elif grip in LEASES:
             fcntl.fcntl(fd, fcntl.F_SETLEASE, LEASES[grip])
-    except (PermissionError, BlockingIOError):
+    except PermissionError, BlockingIOError:
         return fd, "open"
     return fd, grip
 

@@ -32,7 +32,7 @@ class Caller:
         self._writer = writer
 
     @classmethod
-    async def connect(cls, endpoint: str, context: ssl.SSLContext) -> "Caller":
+    async def connect(cls, endpoint: str, context: ssl.SSLContext) -> Caller:
         """Return a connection to `host:port`."""
         host, _, port = endpoint.rpartition(":")
         async with asyncio.timeout(_CONNECT_S):

@@ -81,7 +81,7 @@ class DirectoryMount(ServiceMount):
     """A directory that acts as a service's volume, on the tmpfs that simulated agents share."""
 
     @classmethod
-    def of(cls, path: Path, service: str, proof: MountProof) -> "DirectoryMount":
+    def of(cls, path: Path, service: str, proof: MountProof) -> DirectoryMount:
         """Create the directory `path` if necessary, and wrap it as the volume of `service`.
 
         `proof` is the result of the security check on the shared tmpfs, so the check is not

@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import structlog
 
@@ -39,8 +39,6 @@ from tests.search.scale.directories import MOUNT, PREFIX, mount_tmpfs, remove_ab
 from tests.search.scale.joins import CALLERS, join_all
 from tests.search.scale.simulated_agent import SimulatedAgent, VersionLog
 from tests.search.scale.sources import SourceLoop, derive_loopback_address, source_address
-
-T = TypeVar("T")
 
 TIMEOUT_S: Final = 120.0
 STARTS_AT_ONCE: Final = 32
@@ -378,7 +376,7 @@ class SimulatedFleet:
     def _submit(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         asyncio.run_coroutine_threadsafe(work(), self._loop)
 
-    def _call(self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
+    def _call[T](self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(timeout_s)
 
 

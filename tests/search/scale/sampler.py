@@ -82,7 +82,7 @@ class Sampler:
             try:
                 ask = ask or _open_health_probe(self._address, unverified_context())
                 ask()
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 ask = None
                 continue
             self._response_times_s.append(time.monotonic() - started_s)

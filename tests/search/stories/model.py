@@ -477,7 +477,7 @@ class Model:
             secret.marked |= secret.values_of(had - destroyed)
             secret.cut_overlaps(self.now, certainly=False)
 
-    def follow(self, seen: Observation) -> "Model":
+    def follow(self, seen: Observation) -> Model:
         """Return a copy of the model, updated with the managers' own decisions in `seen`.
 
         These include generated values, scheduled rotations and the placement of tasks.

@@ -347,7 +347,7 @@ def _parse_revision(text: str) -> tuple[int, int]:
 def _list_visible_entries(directory: Path) -> list[Path]:
     try:
         return [entry for entry in directory.iterdir() if not entry.name.startswith(".")]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

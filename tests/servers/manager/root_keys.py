@@ -32,7 +32,7 @@ class Manager:
     cases: UseCases
 
     @classmethod
-    def open(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
+    def open(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> Manager:
         """Decrypt the root key file `seal` with the unlock key `key`, and return a manager that
         uses this file and `store`.
         """

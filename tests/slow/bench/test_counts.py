@@ -123,7 +123,7 @@ async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count
 
 
 async def acknowledge_next(
-    talks: list[ConnectedAgent], kind: type[wire.Snapshot] | type[wire.Delta]
+    talks: list[ConnectedAgent], kind: type[wire.Snapshot | wire.Delta]
 ) -> None:
     manifests = [await talk.link.next(kind) for talk in talks]
     await asyncio.gather(

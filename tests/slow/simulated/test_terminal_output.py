@@ -243,4 +243,6 @@ def test_operator_add_on_a_terminal_advises_a_command_that_enrols(shell: Shell, 
         assert main(["operator", "add", "bob", "--role", "member", "--output", token]) == 0
     _, *words = capsys.readouterr().err.split("`")[1].split()
     values = {"HOST": shell.arguments["join"], "FILE": token}
-    assert "enrolled as bob" in shell.ok(*map(values.get, words, words), "--context", "bob")
+    assert "enrolled as bob" in shell.ok(
+        *map(values.get, words, words, strict=True), "--context", "bob"
+    )

@@ -42,7 +42,7 @@ class OlderCluster:
         self.records = {}
 
     @classmethod
-    async def create(cls, cluster: Cluster, *running: str) -> "OlderCluster":
+    async def create(cls, cluster: Cluster, *running: str) -> OlderCluster:
         older = cls(cluster)
         await lower_format(cluster.managers["m1"].serving().store, PREVIOUS)
         for name in cluster.managers:

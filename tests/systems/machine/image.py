@@ -18,6 +18,8 @@ from tests.systems.year import packages
 INSTALL_PACKAGE = [
     command for command in read_page_commands("install#packages") if "venv" in command
 ]
+PYTHON = "/opt/python"
+"""Where install.md puts conda-forge's Python, since Debian 12's and 13's are too old."""
 TERMINAL = f"""\
 [Unit]
 After=systemd-user-sessions.service systemd-logind.service
@@ -71,8 +73,9 @@ def build_image(suite, directory):
     configure_system(tree.disk)
     offer_clone(tree, directory / "packages")
     as_user = ("chroot", f"--userspec={UID}:{UID}", tree.disk, "env", "-i", "-C", f"{HOME}/clone")
+    path = f"PATH={PYTHON}/bin:/usr/bin"
     for command in INSTALL_PACKAGE:
-        run(*as_user, f"HOME={HOME}", "PATH=/usr/bin", "PIP_QUIET=1", "bash", "-c", command)
+        run(*as_user, f"HOME={HOME}", path, "PIP_QUIET=1", "bash", "-c", command)
     for name in ("vmlinuz", "initrd.img"):
         (file,) = tree.disk.glob(f"boot/{name}-*")
         shutil.copy(file, directory / name)
@@ -88,6 +91,8 @@ def configure_system(root):
     run("sed", "-i", "s/^LOGIN_TIMEOUT.*/LOGIN_TIMEOUT 600/", root / "etc/login.defs")
     run("systemctl", "--quiet", f"--root={root}", "enable", "terminal.service")
     run("systemctl", "--quiet", f"--root={root}", "mask", *NEEDLESS_UNITS)
+    run("cp", "-a", ROOT / ".tools/conda-python", f"{root}{PYTHON}")
+    run("chmod", "-R", "go-w", f"{root}{PYTHON}")
     run("install", require_etcd(), root / "usr/local/bin/etcd")
     for program in Path(__file__).with_name("programs").glob("*.sh"):
         run("install", program, root / "usr/local/bin" / program.stem)
@@ -98,10 +103,9 @@ def offer_clone(tree, downloads):
     of its requirements.lock, so that pip can install them there without a network.
     """
     packages.check_out(tree)
-    version = (tree.disk / "usr/bin/python3").readlink().name.removeprefix("python")
     pip = (sys.executable, "-m", "pip", "-qq", "download", "--only-binary=:all:")
     for wanted in (["--no-deps", "-r", tree.home / "clone/requirements.lock"], ["hatchling"]):
-        run(*pip, f"--python-version={version}", "--dest", downloads, *wanted)
+        run(*pip, "--dest", downloads, *wanted)
     packages.offer_packages(tree, downloads)
 
 

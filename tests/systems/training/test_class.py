@@ -57,11 +57,11 @@ class Room:
             finally:
                 board.terminate()
 
-    def join(self, printed: str, name: str) -> "subprocess.CompletedProcess[str]":
+    def join(self, printed: str, name: str) -> subprocess.CompletedProcess[str]:
         (words,) = re.findall(r"strongroom lab (class join \S+ \S+) NAME", printed)
         return run_to_completion(self.place.command(*words.split(), *name.split(), *self.student))
 
-    def run_task(self, task: str, script: str) -> "subprocess.CompletedProcess[str]":
+    def run_task(self, task: str, script: str) -> subprocess.CompletedProcess[str]:
         command = self.place.command("task", task, *self.student)
         return subprocess.run(
             command, input=script, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
@@ -91,7 +91,7 @@ class Room:
         assert done.returncode == 0, done
 
 
-def read_until(process: "subprocess.Popen[str]", text: str) -> str:
+def read_until(process: subprocess.Popen[str], text: str) -> str:
     printed = ""
     while text not in printed:
         line = process.stdout.readline()

@@ -55,7 +55,7 @@ def signals() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
+def run_as_learner(lab: Lab, script: str) -> subprocess.CompletedProcess[str]:
     """Run a bash script with the working directory and environment that a student has during an
     exercise. Return the finished process.
     """
@@ -71,7 +71,7 @@ def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-def run_task(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
+def run_task(command: list[str], script: str) -> subprocess.CompletedProcess[str]:
     """Start a training exercise with `command`, and send `script` as input to the shell that it
     opens for the student. Return the finished process.
     """

@@ -76,7 +76,8 @@ class Owner:
             packages.download_locked(self.packages, commit)
         packages.offer_packages(machine, self.packages)
         packages.check_out(machine, commit)
-        machine.ok(f"set -e; cd clone\n{INSTALL}")
+        with_system_python = "PATH=/usr/bin:$PATH;" if commit else ""
+        machine.ok(f"set -e; {with_system_python} cd clone\n{INSTALL}")
 
     def set_up_first_machine(self, commit=None):
         """Install m1 with the README's commands. The previous release writes a key file then."""

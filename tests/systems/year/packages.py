@@ -21,10 +21,9 @@ def run_git(*words):
     return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=True).stdout
 
 
-def download_newest(directory, python=None):
+def download_newest(directory, python=sys.executable):
     """Download into `directory` the newest versions of Strongroom's dependencies that
-    pyproject.toml allows. They are chosen for the interpreter `python`, by default the system's
-    Python.
+    pyproject.toml allows. They are chosen for the interpreter `python`, by default the tests'.
     """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
@@ -33,16 +32,15 @@ def download_newest(directory, python=None):
 
 def download_locked(directory, commit):
     """Download the dependency versions locked at `commit`, because an old release may not allow the
-    newest versions.
+    newest versions. They are chosen for the system's Python, on which that release was installed.
     """
     lock = run_git("show", f"{commit}:requirements.lock").decode()
-    _download(directory, ["--no-deps", *re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)])
+    pins = re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)
+    _download(directory, ["--no-deps", *pins], "/usr/bin/python3")
 
 
-def _download(directory, wanted, python=None):
-    pip = [python or sys.executable, "-m", "pip", "-qq"]
-    if python is None:
-        pip += ["--python", "/usr/bin/python3"]
+def _download(directory, wanted, python):
+    pip = [sys.executable, "-m", "pip", "-qq", "--python", python]
     subprocess.run([*pip, "download", "--dest", directory, *wanted], check=True)
 
 

@@ -9,8 +9,6 @@ import json
 import os
 import re
 import shutil
-import stat
-from pathlib import Path
 
 import pytest
 
@@ -124,13 +122,7 @@ def a_new_python(owner):
         pytest.skip("no second Python; `make part-year` installs one")
     packages.download_newest(owner.packages, python / "bin/python3")
     packages.offer_packages(m1, owner.packages)
-    shutil.copytree(python, m1.disk / "local/python", symlinks=True)
-    m1.ok("sudo chmod -R go-w /usr/local/python")
-    old, new = ((prefix / "bin/python3").resolve().name for prefix in (Path("/usr"), python))
-    for name in ("bin/python3", f"lib/{new}"):
-        (m1.usr_changes / name).parent.mkdir(parents=True)
-        (m1.usr_changes / name).symlink_to(f"/usr/local/python/{name}")
-    os.mknod(m1.usr_changes / "bin" / old, stat.S_IFCHR)  # in an overlay, this deletes it
+    m1.replace_python(python)
     m1.reboot()
     for command in read_page_commands(owner.find_advice(m1, "strongroom status", PAGE)):
         owner.type(m1, f"cd clone && {command}")

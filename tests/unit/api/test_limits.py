@@ -5,7 +5,7 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
 from types import FrameType
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import pytest
 import structlog
@@ -24,7 +24,6 @@ from tests.unit.api.lab import ApiResponse, build_caller, send_request
 
 pytestmark = pytest.mark.threat("T-16")
 
-T = TypeVar("T")
 
 PLENTY = Rate(per_s=1_000, burst=1_000)
 
@@ -379,7 +378,7 @@ async def profile_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str,
     return await count_calls(opened())
 
 
-async def count_calls(call: Awaitable[T]) -> tuple[T, int]:
+async def count_calls[T](call: Awaitable[T]) -> tuple[T, int]:
     """Await `call`, and return its result together with the number of Python and C function calls
     made meanwhile. That number measures CPU cost without depending on timing.
     """

@@ -78,7 +78,7 @@ def read_until_closed(connection: socket.socket, sent: bytes = b"") -> bytes:
         connection.sendall(sent)
         while chunk := connection.recv(65_536):
             received += chunk
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         pass
     return received
 
@@ -236,7 +236,7 @@ class PeerClient:
         try:
             connection.sendall(REQUEST)
             return b"200" in connection.recv(4096)
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
 
 

@@ -30,7 +30,7 @@ print("\\n" + json.dumps(sorted(found)))
 """
 OURS: Final = "strongroom"
 ROOM: Final = 1.25
-COLOUR_THEME: Final = 16 if sys.version_info >= (3, 14) else 0
+COLOUR_THEME: Final = 16
 """The number of modules that argparse loads to print help in colour."""
 CTYPES: Final = 0 if hasattr(os, "memfd_create") else 3
 """The number of ctypes modules that a Python without `os.memfd_create`, such as conda's, needs."""

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
 
 import msgspec
 
@@ -27,7 +26,6 @@ from tests.harness.fakes.agent_messages import NO_FILES, build_agent_hello, resp
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import MANAGER, ControlLab
 
-M = TypeVar("M")
 TIMEOUT_S = 30.0
 Hook = Callable[[], Awaitable[None]]
 
@@ -124,7 +122,7 @@ class FakeAgentConnection:
         """Queue a message from the agent, or an exception that ends the connection."""
         self._incoming.put_nowait(message)
 
-    async def next(self, kind: type[M]) -> M:
+    async def next[M](self, kind: type[M]) -> M:
         """Wait for the manager's next message of this type, skipping messages of other types."""
         async with asyncio.timeout(TIMEOUT_S), self._news:
             while True:

@@ -68,7 +68,7 @@ async def connect_all(
 
 
 async def acknowledge_all(
-    agents: Sequence[ConnectedAgent], kind: type[wire.Snapshot] | type[wire.Delta]
+    agents: Sequence[ConnectedAgent], kind: type[wire.Snapshot | wire.Delta]
 ) -> None:
     manifests = [await agent.link.next(kind) for agent in agents]
     acks = (agent.acknowledge(manifest) for agent, manifest in zip(agents, manifests, strict=True))

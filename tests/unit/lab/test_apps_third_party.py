@@ -25,7 +25,7 @@ def console(tmp_path: Path) -> Iterator[Path]:
         party.kill()
 
 
-def run_console(*words: str | Path) -> "subprocess.CompletedProcess[str]":
+def run_console(*words: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*PROGRAM, *words], capture_output=True, text=True, check=False)
 
 

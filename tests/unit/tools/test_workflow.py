@@ -56,7 +56,9 @@ def test_container_engine_in_ci_keeps_its_data_on_a_volume_instead_of_overlayfs(
 
 
 def test_ci_tests_every_python_version_listed_in_the_package_classifiers():
-    tested = {*MATRIX["python"], *(entry["python"] for entry in MATRIX["include"])}
+    newest = re.findall(r"WITH_PYTHON=(\S+)", (ROOT / "Makefile").read_text())
+    assert "make test-newest-python" in (ROOT / ".ci/run").read_text()
+    tested = {(ROOT / ".python-version").read_text().strip(), *newest}
     assert tested == set(re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text()))
 
 

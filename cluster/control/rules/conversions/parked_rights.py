@@ -7,7 +7,7 @@ right is dropped. Source: docs/reference/formats.md.
 """
 
 from collections.abc import Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -45,9 +45,6 @@ class _ParkedTeam(msgspec.Struct, frozen=True):
     """The team's creation time, which distinguishes it from a later team with the same name."""
     members: dict[str, Level]
     groups: dict[str, Level]
-
-
-_Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
 def find_teams(view: View) -> Iterator[tuple[Step, ...]]:
@@ -100,7 +97,9 @@ def _get_parked_keys(view: View) -> ParkedKeys:
     return replace(parked, unlock_keys=without_superseded(parked.unlock_keys, newer))
 
 
-def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
+def decode_parked[Parked: (ParkedKeys, _ParkedTeam)](
+    record: NameRecord, content: type[Parked]
+) -> Parked:
     """Decode the JSON that is parked in `record`, as an instance of the class `content`.
 
     Raises OpenFailed if the JSON is malformed.
@@ -108,6 +107,8 @@ def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
     return decode_nested(record.owner, content)
 
 
-def _read(view: View, record_id: str, content: type[_Parked]) -> _Parked | None:
+def _read[Parked: (ParkedKeys, _ParkedTeam)](
+    view: View, record_id: str, content: type[Parked]
+) -> Parked | None:
     stored = view.names.get_intact(record_id)
     return None if stored is None else decode_parked(stored.record, content)

@@ -8,7 +8,6 @@ A false report can only add exposed versions. It cannot hide a recorded delivery
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias
 
 from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE
 from strongroom.cluster.control.rules.recovery.restored import REPORTED, is_new_version
@@ -20,7 +19,7 @@ from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_i
 from strongroom.cluster.store.records.members import LostVersion
 from strongroom.cluster.store.view import View
 
-ListReported: TypeAlias = Callable[[str], Iterable[LostVersion]]
+type ListReported = Callable[[str], Iterable[LostVersion]]
 """A function that takes a node's id, and returns the lost versions that the node has reported.
 
 Only reports to this manager are included.

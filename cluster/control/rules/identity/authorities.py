@@ -101,7 +101,7 @@ def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[S
                 new.record, active=True, step=AuthorityStep.SIGN, step_since=now_s
             )
             retired = (msgspec.structs.replace(other.record, active=False) for other in others)
-            return [*map(Replace, others, retired), Replace(new, after)]
+            return [*map(Replace, others, retired, strict=True), Replace(new, after)]
         case AuthorityStep.SIGN:
             after = msgspec.structs.replace(new.record, step=AuthorityStep.FORGET, step_since=now_s)
             return [*map(Remove, others), Replace(new, after)]

@@ -9,7 +9,7 @@ neither listed here nor excluded there. `record_changes` does the comparing.
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -33,7 +33,7 @@ class Hidden:
     content: object = field(repr=False)
 
 
-Shown: TypeAlias = Mapping[str, str | Hidden]
+type Shown = Mapping[str, str | Hidden]
 """The values of a flag. A repeatable flag has several; the key says which replaces which."""
 
 

@@ -12,7 +12,7 @@ setting that has its default. `audited_settings` says which fields are compared.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -25,7 +25,7 @@ from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
-_Difference: TypeAlias = tuple[str, str | None, str | None]
+type _Difference = tuple[str, str | None, str | None]
 """A setting, its old value and its new value."""
 _NOT_CREATED: Final = frozenset({Kind.NAME, Kind.ROLLOUT})
 _NOT_REMOVED: Final = frozenset({Kind.ROLLOUT, Kind.ROTATION})

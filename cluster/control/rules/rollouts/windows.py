@@ -86,7 +86,7 @@ class Changed:
             elif isinstance(rollout := after or before, RolloutRecord):
                 self.rollouts[record_id] = rollout.secret_id or rollout.service_id or ""
 
-    def merge(self, other: "Changed") -> None:
+    def merge(self, other: Changed) -> None:
         """Add the changed tasks and nodes of `other`."""
         self.tasks |= other.tasks
         self.nodes |= other.nodes

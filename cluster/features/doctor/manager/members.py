@@ -167,7 +167,7 @@ def clock_check(name: str, headers: Mapping[str, str], before_s: float, after_s:
     """
     try:
         remote_s = parsedate_to_datetime(headers["date"]).timestamp()
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return Check(name, Strength.WEAK, "the answer contains no time")
     # The remote time was up to `DATE_STEP_S` later than the header says.
     difference_s = max(remote_s - after_s, before_s - (remote_s + DATE_STEP_S), 0.0)

@@ -136,7 +136,7 @@ def _test(args: Namespace) -> int:
     return ExitCode.NOT_PERMITTED if person["refusal"] else ExitCode.DONE
 
 
-def sign_on_at_directory(cluster: "ProvenCluster", user: str | None, csr: bytes) -> LoginEnrolment:
+def sign_on_at_directory(cluster: ProvenCluster, user: str | None, csr: bytes) -> LoginEnrolment:
     """Prompt for `user`'s LDAP password, and send it to a manager to get a certificate.
 
     `csr` is the certificate signing request for the operator's key.

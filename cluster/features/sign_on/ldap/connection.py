@@ -61,7 +61,7 @@ class Decoder:
         try:
             # sansldap drops a message that is truncated inside, which would hide an entry.
             (message,) = self.session.receive(encoded)
-        except (sansldap.LDAPError, ValueError, LookupError, TypeError, RecursionError):
+        except sansldap.LDAPError, ValueError, LookupError, TypeError, RecursionError:
             raise searches.ServerFailed(
                 "it ended the session, or its response cannot be read"
             ) from None
@@ -241,7 +241,7 @@ def is_filter(text: str) -> bool:
     """Return whether a text is a valid LDAP search filter."""
     try:
         sansldap.LDAPClient().search_request(filter=_make_filter(text))
-    except (ValueError, LookupError, RecursionError):
+    except ValueError, LookupError, RecursionError:
         return False
     return True
 

@@ -36,7 +36,7 @@ _Search = tuple[Condition, ...]
 class Memberships:
     """Looks up and caches LDAP group memberships. Its methods raise ServerFailed on errors."""
 
-    def __init__(self, connection: "Connection", settings: Directory) -> None:
+    def __init__(self, connection: Connection, settings: Directory) -> None:
         self._connection = connection
         self._settings = settings
         self._found: dict[_Search, list[Entry]] = {}
@@ -126,7 +126,7 @@ def _plan_by_primary_group(entry: Entry) -> list[_Search]:
     ):
         try:
             group_sid = sid[:-RID_BYTES] + int(rid).to_bytes(RID_BYTES, "little")
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise SearchFailed("the reader cannot read primaryGroupID") from None
         searches.append(((Match("objectSid", group_sid),),))
     return searches

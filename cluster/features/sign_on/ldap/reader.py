@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -30,9 +30,6 @@ from strongroom.cluster.store.records.directory import Directory
 
 if TYPE_CHECKING:
     from strongroom.cluster.features.sign_on.ldap.connection import Connection
-
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +53,7 @@ class Reader:
     Its methods raise ServerFailed on errors.
     """
 
-    def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
+    def __init__(self, connection: Connection, settings: Directory, now_s: float) -> None:
         self.url = connection.server.url
         self.connection = connection
         self.settings = settings
@@ -73,12 +70,12 @@ class Reader:
         self._memberships = Memberships(connection, settings)
         self._by_dn: dict[str, Account | None] = {}
 
-    def vary(self, **changes: object) -> "Reader":
+    def vary(self, **changes: object) -> Reader:
         """Return a new `Reader` on the same connection, with `changes` applied to its settings."""
         return Reader(self.connection, replace(self.settings, **changes), self._now_s)
 
     @cached_property
-    def full(self) -> "Reader":
+    def full(self) -> Reader:
         """A copy of this reader with the setting `--full-schema` turned on.
 
         That setting recognises more kinds of entries, such as POSIX groups and primary groups. The
@@ -292,7 +289,7 @@ class Servers:
         self._context = tls_context(authorities)
 
     @classmethod
-    def of(cls, directory: Directory, authorities: str, cached: "Servers | None") -> "Servers":
+    def of(cls, directory: Directory, authorities: str, cached: Servers | None) -> Servers:
         """Return a `Servers` object for the given LDAP settings and CA certificates.
 
         `cached` is the result of an earlier call. It is returned again if nothing has changed,
@@ -302,7 +299,7 @@ class Servers:
             return cached
         return cls(directory.settings, authorities)
 
-    async def read(self, now_s: float, work: Callable[[Reader], Awaitable[T]]) -> T:
+    async def read[T](self, now_s: float, work: Callable[[Reader], Awaitable[T]]) -> T:
         """Call `work` with a `Reader` for each LDAP server in turn, until a call succeeds.
 
         Returns that call's result. Raises Unavailable if all servers fail.
@@ -319,13 +316,13 @@ class Servers:
                 self._servers.append(server)
         raise _unavailable(failures)
 
-    async def _open(self, server: names.Server) -> "Connection":
+    async def _open(self, server: names.Server) -> Connection:
         # sansldap takes time and memory, which managers without a directory do not need.
         from strongroom.cluster.features.sign_on.ldap.connection import Connection
 
         return await Connection.open(server, self._context)
 
-    async def _bind_reader(self, connection: "Connection") -> None:
+    async def _bind_reader(self, connection: Connection) -> None:
         password = self.settings.reader_password
         if not await connection.bind(self.settings.reader, password):
             raise searches.ServerFailed("it refuses the reader's name or password")

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 
 class ServerFailed(Exception):  # noqa: N818  # the caller tries the next server
@@ -26,7 +26,7 @@ class Match(NamedTuple):
     is_negated: bool = False
 
 
-Condition: TypeAlias = Sequence[Match] | str
+type Condition = Sequence[Match] | str
 """A search condition: a list of alternative matches, or a filter string (RFC 4515).
 
 A filter string must never contain a name that a user typed.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.features.ui.client import PageClient
@@ -14,8 +14,6 @@ from strongroom.cluster.protocol.api.exposure import EvictionReport
 from strongroom.cluster.protocol.api.rotations import RotationStarted
 from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-
-R = TypeVar("R")
 
 WHOLE_FORM: Final = ""
 """The field name to give a FieldError that is not about any particular field."""
@@ -40,7 +38,7 @@ def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Ite
     """
     try:
         yield
-    except (FieldError, errors.MalformedMessage):  # the latter is no fault of an entry
+    except FieldError, errors.MalformedMessage:  # the latter is no fault of an entry
         raise
     except errors.ClusterError as error:
         if not isinstance(error, kinds or errors.InvalidRequest) or about not in error.message:
@@ -105,7 +103,7 @@ class Submission:
     connection: Connection
     request_id: str
 
-    def change(self, request: ApiRequest[R]) -> R:
+    def change[R](self, request: ApiRequest[R]) -> R:
         """Send a write request to a manager, and return the response.
 
         The request carries this form's request id, so that submitting the form twice makes the

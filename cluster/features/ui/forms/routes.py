@@ -120,7 +120,7 @@ class Forms:
             entries, errors = attempt.entries, {attempt.result.name: attempt.result.message}
         try:
             values = form.view(client, self._offers, entries)
-        except (ClusterError, OSError):
+        except ClusterError, OSError:
             # Why the submission failed matters more: its outcome may be unknown.
             for message in errors.values():
                 raise Unavailable(message) from None

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import nlargest, nsmallest
-from typing import Final, Generic, TypeVar, assert_never
+from typing import Final, assert_never
 
 from strongroom.cluster.control import policy
 from strongroom.cluster.control.operations.configs import CONFIGS
@@ -29,8 +29,6 @@ from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import Table, View
-
-R = TypeVar("R", SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)
 
 _ACTIONS: Final[Mapping[api.SearchKind, policy.Action]] = {
     "secret": policy.Action.SECRET_LIST,
@@ -54,7 +52,7 @@ class Query:
 
 
 @dataclass(frozen=True, slots=True)
-class _Searched(Generic[R]):
+class _Searched[R: (SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)]:
     """The input of a search: all records of one type that the operator may see."""
 
     records: Sequence[R]
@@ -144,7 +142,7 @@ class Search:
         return result
 
 
-def _visible(
+def _visible[R: (SecretRecord, ConfigRecord, ServiceRecord, NodeRecord)](
     table: Table[R], principal: policy.Principal, labels_of: Callable[[R], Mapping[str, str]]
 ) -> list[R]:
     if policy.sees_all(principal):

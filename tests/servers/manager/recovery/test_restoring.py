@@ -164,7 +164,7 @@ async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
         async with run_manager(config) as manager:
             assert manager.state is State.EMPTY, messages
             await upload_backup(manager)
-            steps = cast("AsyncGenerator[Step | Restored, None]", manager.restore(build_request()))
+            steps = cast("AsyncGenerator[Step | Restored]", manager.restore(build_request()))
             last, messages = len(messages), []
             async for progress in steps:
                 messages.append("Restored" if "reply" in progress else progress.get("step", ""))

@@ -223,7 +223,7 @@ async def test_error_for_events_lost_to_compaction_gives_the_oldest_available_re
 async def test_event_stream_fails_if_unread_events_are_deleted_by_compaction(
     lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
-    stream: AsyncGenerator[EventLine, None] = await events.open(lambda: ADMIN, ALL, follow=True)
+    stream: AsyncGenerator[EventLine] = await events.open(lambda: ADMIN, ALL, follow=True)
     await anext(stream)
     for number in range(3):
         await lab.create_secret(f"s{number}")

@@ -76,7 +76,7 @@ async def test_access_report_matches_each_operators_real_permissions(lab: Contro
             can = "get"
             await lab.secrets.rotate(lab.context(caller), "db", SecretBytes(b"new"))
             can = "change"
-        except (InvalidReference, PermissionDenied):
+        except InvalidReference, PermissionDenied:
             pass
         assert listed.get(name) == can, name
 

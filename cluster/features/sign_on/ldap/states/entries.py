@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Entries:
     """Reads directory entries, and caches them for the lifetime of a connection."""
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._visible: dict[tuple[str, ...], Entry] = {}
         self._lacking: dict[tuple[str, ...], bool] = {}

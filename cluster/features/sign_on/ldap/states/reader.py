@@ -49,7 +49,7 @@ class StateReader:
     Each entry passed to a method must include the LDAP attributes listed in `self.attributes`.
     """
 
-    def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
+    def __init__(self, connection: Connection, settings: Directory, now_s: float) -> None:
         self._entries = Entries(connection)
         self._is_ad = settings.preset == "ad"
         self._base = settings.base

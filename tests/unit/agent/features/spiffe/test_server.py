@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 import pytest
@@ -29,7 +28,6 @@ from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Un
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 
-T = TypeVar("T")
 NAME = f"spiffe://{TRUST_DOMAIN}/service/red"
 RED = wire.ServiceAssignment("id-red", "red", 1000, 1000, 1, (), certificate=True)
 TIMEOUT_S = 30.0
@@ -126,7 +124,7 @@ def build_raw_call(
     )
 
 
-async def run_in_thread(call: Callable[[], T]) -> T:
+async def run_in_thread[T](call: Callable[[], T]) -> T:
     """Run a blocking client call in a thread, with a timeout."""
     async with asyncio.timeout(TIMEOUT_S):
         return await asyncio.to_thread(call)
