@@ -41,7 +41,8 @@ class MonitoringClient:
             ) as reply:
                 return reply.status, reply.read().decode()
         except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
+            with error:
+                return error.code, error.read().decode()
 
     def fetch_metric(self, name: str) -> float | None:
         """Return a metric's value, or None if the manager does not export it."""
