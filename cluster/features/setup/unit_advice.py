@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from strongroom.cluster.features.setup import units
+from strongroom.cluster.protocol.errors import Conflict
 
 _RELOAD = "then run `sudo systemctl daemon-reload`"
 
@@ -41,6 +42,20 @@ def list_advice(edited: Mapping[Path, bytes], directory: Path = units.DIRECTORY)
                 f"{path} gives up after five quick failures, as during an update of Python; add "
                 f"RestartSec=3 under [Service], {_RELOAD}"
             )
+
+
+def require_setuid(manager: Path) -> None:
+    """Raise Conflict if the manager's unit at `manager` denies the system call `setuid`.
+
+    uvloop makes that call to start etcd or a hook, and units up to release 0.4.0 denied it.
+    """
+    lines = "\n".join(line for _section, line in _load_with_drop_ins(manager))
+    _, denial, later = lines.rpartition("SystemCallFilter=~@privileged")
+    if denial and not re.search(r"(?m)^SystemCallFilter=(?!~)(.*\bsetuid\b|$)", later):
+        raise Conflict(
+            f"under {manager}, the manager could start neither etcd nor a hook; add "
+            f"`SystemCallFilter=setuid setuid32` below its other filters, {_RELOAD} and setup again"
+        )
 
 
 def _check_writable_paths(path: Path) -> Iterator[str]:

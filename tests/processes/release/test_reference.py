@@ -10,6 +10,7 @@ from tests.harness.release.offered import OFFERED, InterfaceItem
 from tests.harness.release.releases import NEW, PREVIOUS
 
 REMOVED = {InterfaceItem(f"strongroom project {verb}", "--open") for verb in ("create", "update")}
+REMOVED |= {InterfaceItem("", "HEAD /openapi.json")}
 """The intended removals since the last release. The changelog has an upgrade step for each."""
 RENAMED = {
     "MarkedSecret": "ImportedSecret",

@@ -19,7 +19,7 @@ def unpack_units(version, directory, *more):
     return directory / "packaging/systemd"
 
 
-@pytest.mark.parametrize("version", ["0.4.0", "0.7.0", PREVIOUS_VERSION])
+@pytest.mark.parametrize("version", ["0.5.0", "0.7.0", PREVIOUS_VERSION])
 def test_cluster_runs_under_systemd_units_of_earlier_release(
     systemd,  # noqa: F811  # the fixture
     version,
@@ -30,6 +30,16 @@ def test_cluster_runs_under_systemd_units_of_earlier_release(
     monkeypatch.setattr(under_systemd, "UNITS", unpack_units(version, tmp_path, "docs"))
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
     under_systemd.check_cluster_under_units(systemd)
+
+
+def test_manager_under_a_unit_that_denies_setuid_names_the_missing_line(
+    systemd,  # noqa: F811  # the fixture
+    tmp_path,
+    monkeypatch,
+):
+    monkeypatch.setattr(under_systemd, "UNITS", unpack_units("0.4.0", tmp_path, "docs"))
+    with pytest.raises(AssertionError, match="add `SystemCallFilter=setuid setuid32`"):
+        under_systemd.check_cluster_under_units(systemd)
 
 
 @pytest.mark.parametrize("version", COMMITS)

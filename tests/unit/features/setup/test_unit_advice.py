@@ -2,8 +2,11 @@
 
 import re
 
-from strongroom.cluster.features.setup.unit_advice import list_advice
+import pytest
+
+from strongroom.cluster.features.setup.unit_advice import list_advice, require_setuid
 from strongroom.cluster.features.setup.units import MANAGER
+from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.documentation.how_to_pages import PAGES, ROOT
 from tests.harness.documentation.pages import read_section
 
@@ -23,6 +26,16 @@ def test_setup_reports_a_line_missing_from_a_hand_edited_systemd_unit(tmp_path):
     assert "lose their socket" in consequence
     write_drop_in(tmp_path, line)
     assert list(list_advice(edited, tmp_path)) == [differs]
+
+
+@pytest.mark.parametrize("repair", ["SystemCallFilter=setuid setuid32", "SystemCallFilter="])
+def test_setup_refuses_a_unit_that_denies_setuid_until_a_later_line_allows_it(tmp_path, repair):
+    line, unit = "SystemCallFilter=setuid setuid32\n", tmp_path / MANAGER
+    unit.write_text(SHIPPED.replace(line, "").replace("[Service]\n", f"[Service]\n{line}"))
+    with pytest.raises(Conflict, match=line.strip()):
+        require_setuid(unit)
+    write_drop_in(tmp_path, repair)
+    require_setuid(unit)
 
 
 def test_setup_advises_marking_each_systemd_readwritepaths_entry_as_optional(tmp_path):
