@@ -122,6 +122,7 @@ class BootedMachine:
             settings.mkdir()
             library = self._python_changes / "lib" / _PYTHON.name
             library.mkdir(parents=True)
+            (self.disk / sys.base_prefix.lstrip("/")).mkdir(parents=True, exist_ok=True)  # to mount
             for directory in (settings, library):
                 (directory / "sitecustomize.py").write_text(_WITH_CALENDAR)
 
