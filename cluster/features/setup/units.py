@@ -46,7 +46,14 @@ def read_property(unit: str, name: str) -> str:
 
 
 def is_running(unit: str) -> bool:
-    """Return whether a systemd unit is running or, for a socket unit, listening."""
+    """Return whether a systemd unit is running or, for a socket unit, listening.
+
+    Waits for a unit that is being stopped, because it still has its sockets, and may start again.
+    """
+    machine.wait_until(
+        lambda: read_property(unit, "ActiveState") != "deactivating",
+        lambda: f"{unit} is stopping; see `sudo systemctl status {unit}`",
+    )
     return read_property(unit, "SubState") in {"start", "running", "listening"}
 
 

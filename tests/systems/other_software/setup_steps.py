@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import sys
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import SETUP
@@ -32,7 +33,9 @@ def expect_refusal(machine, command):
 
 
 def list_files(machine):
-    return machine.ok("sudo find /etc /opt /usr/local /root /var/lib/s*room* ~/.config -ls; true")
+    places = "/etc /opt /usr/local /root /var/lib/s*room* ~/.config"
+    # The tests' Python is mounted read-only, and its counts of blocks settle after the copy.
+    return machine.ok(f"sudo find {places} -path {sys.base_prefix} -prune -o -ls; true")
 
 
 def deliver(machine):

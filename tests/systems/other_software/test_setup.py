@@ -358,10 +358,11 @@ def test_setup_errors_explain_how_to_rejoin_after_a_node_or_manager_is_reinstall
         wait_for_file(again, b"of the new cluster")
 
 
-def test_openssl_update_restarts_the_manager_only_if_auto_unlock_is_enabled(machine):
+def test_library_update_restarts_the_manager_only_if_auto_unlock_is_enabled(machine):
     shutil.copytree("/etc/needrestart", machine.disk / "etc/needrestart")
     machine.ok("sudo mkdir /usr/local/lib && echo /usr/local/lib | sudo tee /etc/ld.so.conf")
-    update = "sudo install /usr/lib/*/libssl.so.3 /usr/local/lib && sudo ldconfig -X"
+    # Every build of Python uses the system's libm; some bring their own OpenSSL.
+    update = "sudo install /usr/lib/*/libm.so.6 /usr/local/lib && sudo ldconfig -X"
     machine.ok(update)
     process = "systemctl show -P MainPID strongroom-manager"
     for way in ("person", "systemd"):
@@ -370,6 +371,17 @@ def test_openssl_update_restarts_the_manager_only_if_auto_unlock_is_enabled(mach
         assert "strongroom-manager" in machine.ok(f"{update} && sudo needrestart -lr a 2>&1")
         assert (machine.ok(process) == before) == (way == "person")
         wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
+
+
+def test_setup_waits_for_units_that_systemd_is_restarting(machine):
+    """A killed setup can leave a restart under way. Meanwhile, the old process listens."""
+    machine.ok(f"{SETUP} --unlock systemd {WITH_KEY_FILE}")
+    for unit in ("strongroom-manager", "strongroom-agent"):
+        slow = f"/etc/systemd/system/{unit}.service.d/slow.conf"
+        machine.ok(f"sudo install -Dm644 /dev/stdin {slow}", b"[Service]\nExecStop=/bin/sleep 8\n")
+        machine.ok(f"sudo systemctl daemon-reload && sudo systemctl restart --no-block {unit}")
+        assert "ready: " in machine.ok(SETUP)
+    deliver(machine)
 
 
 def test_commands_suggested_by_setup_work_after_the_managers_ip_address_changes(venv):
