@@ -111,6 +111,10 @@ class Installation:
             machine.run(_STAGED / "bin/python", "-I", "-m", "compileall", "-q", _STAGED / _PACKAGES)
         machine.run(_STAGED / "bin/python", "-I", "-m", "strongroom", "--version")
         (_STAGED / _MARKER).write_text(f"{strongroom.__version__}\n")
+        if not (PREFIX / _PACKAGES).exists():
+            # Programs that run on the earlier Python look for their modules in its directory.
+            for earlier in PREFIX.glob("lib/python3.*"):
+                shutil.copytree(earlier, _STAGED / "lib" / earlier.name, copy_function=os.link)
         machine.run("sync", "--file-system", _STAGED)
         if PREFIX.exists():
             PREFIX.rename(_REPLACED)

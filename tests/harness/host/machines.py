@@ -136,7 +136,8 @@ class MachineNetwork:
         first = next(iter(self.machines.values()))
         device = "br0"
         if machine is first:
-            machine.ok("ip link add br0 type bridge")
+            # Without an address of its own, a bridge takes a new port's, and is lost to the others.
+            machine.ok("ip link add br0 address 02:00:00:00:00:01 type bridge")
         else:
             device = "eth0"
             peer = f"type veth peer name eth0 netns {machine.holder.pid}"

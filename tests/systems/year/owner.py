@@ -3,8 +3,10 @@
 
 import json
 import re
+import sys
 import time
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
@@ -68,16 +70,15 @@ class Owner:
             machine.set_calendar(-self.days_ago)
         machine.install_etcd()
         machine.boot()
-        self.install_package(machine, commit)
+        self.install_package(machine, commit, "/usr/bin/python3" if commit else sys.executable)
         return machine
 
-    def install_package(self, machine, commit=None):
+    def install_package(self, machine, commit=None, python=sys.executable):
         if commit:
-            packages.download_locked(self.packages, commit)
+            packages.download_locked(self.packages, commit, python)
         packages.offer_packages(machine, self.packages)
         packages.check_out(machine, commit)
-        with_system_python = "PATH=/usr/bin:$PATH;" if commit else ""
-        machine.ok(f"set -e; {with_system_python} cd clone\n{INSTALL}")
+        machine.ok(f"set -e; PATH={Path(python).resolve().parent}:$PATH; cd clone\n{INSTALL}")
 
     def set_up_first_machine(self, commit=None):
         """Install m1 with the README's commands. The previous release writes a key file then."""

@@ -30,13 +30,13 @@ def download_newest(directory, python=sys.executable):
     _download(directory, wanted, python)
 
 
-def download_locked(directory, commit):
+def download_locked(directory, commit, python):
     """Download the dependency versions locked at `commit`, because an old release may not allow the
-    newest versions. They are chosen for the system's Python, on which that release was installed.
+    newest versions. They are chosen for the interpreter `python`.
     """
     lock = run_git("show", f"{commit}:requirements.lock").decode()
     pins = re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)
-    _download(directory, ["--no-deps", *pins], "/usr/bin/python3")
+    _download(directory, ["--no-deps", *pins], python)
 
 
 def _download(directory, wanted, python):

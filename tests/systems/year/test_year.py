@@ -31,8 +31,10 @@ PAGE = r"docs/how-to/(\S+#[\w-]+)"
 def an_upgrade(owner):
     owner.install_package(owner.desk)
     assert PREVIOUS_VERSION in owner.desk.ok("strongroom --version")
+    package = owner.desk.ok("echo /opt/strongroom/lib/python3.*/site-packages/strongroom").strip()
     for command in (SETUP, *read_page_commands("upgrade#upgrade-a-cluster")):
         owner.type(owner.desk, command)
+    owner.desk.ok(f"test -r {package}/agent/cli/main.py")  # for programs on the earlier Python
     (node,) = json.loads(owner.desk.ok("strongroom node ls --format json"))
     assert node["agent_version"] == __version__
     assert __version__ in owner.desk.ok("strongroom --version")
