@@ -58,6 +58,8 @@ make_root() { # its packages are only unpacked, so no program of them has to run
     tar -C "$root" --exclude='./dev/*' -xf "$archive"
     echo 'learner:x:1000:1000::/srv:/bin/sh' >"$root/etc/passwd"
     echo '127.0.0.1 localhost' >"$root/etc/hosts"
+    # Debian's pip opens this file even without an index, and only a package's script would write it.
+    install -D -m 0644 {,"$root"}/etc/ssl/certs/ca-certificates.crt
 }
 
 fetch_qemu() {
