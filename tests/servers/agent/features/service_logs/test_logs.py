@@ -3,6 +3,7 @@
 import asyncio
 import math
 import socket
+import threading
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -216,15 +217,25 @@ async def test_directory_named_like_a_log_socket_does_not_break_reading_of_logs(
         assert list_texts(await node.request_logs()) == ["a"]
 
 
+async def request_at_once(node: Node, *requests: LogRequest) -> None:
+    """Start `requests` while all reading threads are busy, so that they overlap."""
+    have_begun = threading.Event()
+    for _ in range(service_logs.READERS):
+        node.logs._readers.submit(have_begun.wait, TIMEOUT_S)
+    for request in requests:
+        node.logs.handle_request(3, request)
+    await asyncio.sleep(0)
+    have_begun.set()
+
+
 async def test_flood_of_log_requests_for_one_service_does_not_block_logs_of_another(node: Node):
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
-        for _ in range(MAX_CONCURRENT + 3):
-            node.logs.handle_request(3, LogRequest(5, WEB, 10))
-        node.logs.handle_request(3, LogRequest(6, OTHER, 10))
+        flood = [LogRequest(5, WEB, 10)] * (MAX_CONCURRENT + 3)
+        await request_at_once(node, *flood, LogRequest(6, OTHER, 10))
         async with asyncio.timeout(TIMEOUT_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 4)]
     assert [chunk.error for chunk in chunks if chunk.number == 6] == [""]
-    assert len([chunk for chunk in chunks if chunk.error]) >= 3
+    assert len([chunk for chunk in chunks if chunk.error]) == 3
     assert not node.logs._reading
 
 
@@ -257,11 +268,10 @@ async def test_unresponsive_log_sockets_do_not_delay_logs_of_another_service(
 
 async def test_excess_log_requests_fail_with_too_many_requests(node: Node) -> None:
     with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
-        for _ in range(MAX_CONCURRENT + 3):
-            node.logs.handle_request(3, LogRequest(5, WEB, 10))
+        await request_at_once(node, *[LogRequest(5, WEB, 10)] * (MAX_CONCURRENT + 3))
         async with asyncio.timeout(TIMEOUT_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 3)]
     refused = [chunk for chunk in chunks if chunk.error]
-    assert len(refused) >= 3
+    assert len(refused) == 3
     assert {chunk.error for chunk in refused} == {"too_many_requests"}
     assert [list_texts(chunk) for chunk in chunks if not chunk.error]
