@@ -121,6 +121,8 @@ def preload(modules: list[str], mutated: str) -> None:
             with contextlib.suppress(ImportError):
                 importlib.import_module(name)
     sys.meta_path.remove(barrier)
+    # Hypothesis creates its generator at the first use, and warns if only frozen objects hold it.
+    hypothesis.find(hypothesis.strategies.none(), lambda _found: True)
     gc.freeze()
 
 
