@@ -21,8 +21,9 @@ STORIES = [
     )
     for saved in list_clusters("story_*")
 ]
-FREE_FIELDS = REKEYED_FIELDS | PROSE_FIELDS | {"format", "waiting"}
-"""The fields that an upgrade may change. `waiting` is a sentence about the state of the nodes."""
+FREE_FIELDS = REKEYED_FIELDS | PROSE_FIELDS | {"format", "waiting", ".status.engine.version"}
+"""The fields that an upgrade may change. `waiting` is a sentence about the state of the nodes, and
+SQLite's version is that of the Python."""
 CERTIFICATE_FILES = {"tls.crt", "tls.key", "ca.crt"}
 
 
