@@ -43,7 +43,7 @@ check_python() {
     local advice="name another one with PYTHON=/path/to/python"
     command -v "$python" >/dev/null || fail "there is no $python; install Python 3.14 or later, or $advice"
     runs "$python" "$is_recent" ||
-        fail "$("$python" --version) is too old: Strongroom needs Python 3.14 or later; $advice"
+        fail "$("$python" --version) is too old: Strongroom needs Python 3.14 or later; see docs/how-to/install.md#get-python, or $advice"
     runs "$python" "$is_complete" ||
         fail "$python was built without one of the modules ctypes, sqlite3, ssl, venv and zlib; $advice"
 }

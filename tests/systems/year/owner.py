@@ -78,7 +78,8 @@ class Owner:
             packages.download_locked(self.packages, commit, python)
         packages.offer_packages(machine, self.packages)
         packages.check_out(machine, commit)
-        machine.ok(f"set -e; PATH={Path(python).resolve().parent}:$PATH; cd clone\n{INSTALL}")
+        install = INSTALL.replace("-m venv", "-m venv --clear")  # as upgrade.md, for a new Python
+        machine.ok(f"set -e; PATH={Path(python).resolve().parent}:$PATH; cd clone\n{install}")
 
     def set_up_first_machine(self, commit=None):
         """Install m1 with the README's commands. The previous release writes a key file then."""
