@@ -1,4 +1,4 @@
-"""A new key reaches no log, and the last unlock key is not replaced by one that nobody has."""
+"""A new key reaches no log, and no unlock key is replaced by one that nobody has."""
 
 import os
 import subprocess
@@ -22,11 +22,11 @@ STRONGROOM = Path(sys.executable).parent / "strongroom"
 ROTATE = f"{STRONGROOM} key unlock rotate first"
 
 
-def offer_keys(manager, *names, removed=()):
+def offer_keys(manager, *names):
     """Let the manager list these unlock keys, and accept any new key."""
     keys = [
-        {"name": name, "id": name, "created_at": None, "opens": ["m1"], "removed": name in removed}
-        for name in (*names, *removed)
+        {"name": name, "id": name, "created_at": None, "opens": ["m1"], "removed": False}
+        for name in names
     ]
     listed = {"unlock_keys": keys, "waiting": [], "self_unlocking": []}
     manager.on("GET /v1/unlock-keys", (200, listed))
@@ -77,7 +77,6 @@ def test_key_is_not_printed_into_a_log(manager, tmp_path, monkeypatch):
         "backup restore all --engine sqlite --recovery-key-file key --new-unlock-key-file -",
         "backup key create --output -",
         "key unlock add bob --output -",
-        "key unlock rotate first --output -",
     ],
 )
 def test_command_that_shows_a_key_refuses_a_redirection_before_any_change(
@@ -93,20 +92,27 @@ def test_command_that_shows_a_key_refuses_a_redirection_before_any_change(
     assert list_changes(manager) == list_changes(admin) == []
 
 
-@pytest.mark.parametrize("removed", [(), ("still-on-a-manager",)])
-def test_last_unlock_key_is_not_rotated_into_a_pipe(manager, removed):
-    offer_keys(manager, "first", removed=removed)
+@pytest.mark.parametrize("others", [(), ("second",)])
+def test_unlock_key_is_not_rotated_into_a_pipe(manager, others):
+    """Other keys do not make it safe: a script may have lost them in the same pipe before."""
+    offer_keys(manager, "first", *others)
     done = run_in_script(f"{ROTATE} --output -")
     assert done.returncode == 1
     assert done.stdout == ""
     assert list_changes(manager) == []
 
 
-@pytest.mark.parametrize("flag", ["", "-q", "--format json"])
-@pytest.mark.parametrize("words", ["add bob", "rotate first"])
-def test_pipe_gets_the_new_unlock_key_and_nothing_else(manager, words, flag):
+def test_unlock_key_is_not_rotated_into_a_log(manager, tmp_path):
     offer_keys(manager, "first", "second")
-    done = run_in_script(f"{STRONGROOM} key unlock {words} --output - {flag}")
+    assert run_in_script(f"{ROTATE} --output - >{tmp_path}/log").returncode == 1
+    assert (tmp_path / "log").read_text() == ""
+    assert list_changes(manager) == []
+
+
+@pytest.mark.parametrize("flag", ["", "-q", "--format json"])
+def test_pipe_gets_the_new_unlock_key_and_nothing_else(manager, flag):
+    offer_keys(manager, "first", "second")
+    done = run_in_script(f"{STRONGROOM} key unlock add bob --output - {flag}")
     (key,) = done.stdout.splitlines()
     assert list_changes(manager) == [compute_public_part(key)]
 
@@ -117,15 +123,16 @@ def test_last_unlock_key_is_rotated_into_a_named_file(manager, tmp_path):
     assert list_changes(manager) == [compute_public_part((tmp_path / "key").read_text().strip())]
 
 
+@pytest.mark.parametrize("others", [(), ("second",)])
 @pytest.mark.parametrize("flag", ["", "--output -"])
-def test_last_unlock_key_is_replaced_only_after_a_correct_copy_was_pasted(manager, flag):
+def test_unlock_key_is_replaced_only_after_a_correct_copy_was_pasted(manager, flag, others):
     mistakes = [lambda key: key[:-1], lambda _: ""]
 
     def copy(key):
         assert list_changes(manager) == []
         return mistakes.pop()(key) if mistakes else key
 
-    offer_keys(manager, "first")
+    offer_keys(manager, "first", *others)
     screen = run_on_terminal(f"{ROTATE} {flag}", copy=copy)
     assert mistakes == []
     assert list_changes(manager) == [compute_public_part(screen.key)]
@@ -186,7 +193,7 @@ def test_key_file_is_removed_only_after_a_certain_refusal(manager, tmp_path, wor
     assert (tmp_path / "key").exists() is not is_certain
 
 
-@pytest.mark.parametrize("words", CREATIONS)
+@pytest.mark.parametrize("words", ["key unlock add bob", "backup key create"])
 def test_closed_pipe_is_reported_and_changes_nothing(manager, words):
     offer_keys(manager, "first", "second")
     reader, writer = os.pipe()

@@ -155,7 +155,6 @@ SIMULATED = {
             "key unlock add eve --output -", "eve has an unlock key", advice=("key unlock rotate",)
         ),
         Refused("key unlock rotate bob --output next.key", "next.key exists"),
-        ActsAgain("key unlock rotate bob --output -"),
         Refused("key unlock rm bob", "no unlock key"),
         Unchanged("ca update --service-ttl 20s"),
         ActsAgain("ca rotate workload"),
