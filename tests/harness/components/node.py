@@ -141,8 +141,20 @@ async def wait_for_exit(process: asyncio.subprocess.Process, stdin: bytes = b"")
     finally:
         if process.returncode is None:
             process.kill()
-            await process.wait()
+            await wait_until_closed(process)
     return CommandResult(process.returncode or 0, stdout.decode(), stderr.decode())
+
+
+async def wait_until_closed(process: asyncio.subprocess.Process) -> int:
+    """Wait until a process has ended and its pipes are closed, and return its exit code.
+
+    `Process.wait` returns while children may still hold the pipes. If the test then ends, the
+    garbage collector finds them open and fails a later test. `communicate` would close standard
+    input first, which by itself ends many of the tests' programs.
+    """
+    async with asyncio.timeout(EXEC_TIMEOUT_S):
+        await asyncio.gather(*(pipe.read() for pipe in (process.stdout, process.stderr) if pipe))
+        return await process.wait()
 
 
 @asynccontextmanager

@@ -13,7 +13,7 @@ import pytest
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.host.system import Clock
-from tests.harness.components.node import start_agent_command, wait_for_exit
+from tests.harness.components.node import start_agent_command, wait_for_exit, wait_until_closed
 from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import build_service_assignment
@@ -166,4 +166,4 @@ async def test_container_startup_script_waits_until_the_volume_has_all_secret_fi
         for process in waiting:
             if process.returncode is None:
                 process.kill()
-                await process.wait()
+                await wait_until_closed(process)

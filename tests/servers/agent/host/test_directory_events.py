@@ -14,7 +14,7 @@ from strongroom.agent.mounts.mounts import File
 from strongroom.agent.programs import supervision
 from strongroom.agent.programs.mount_watch import REPLACED
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.components.node import running_node
+from tests.harness.components.node import running_node, wait_until_closed
 
 TRACED_EXEC = """
 import os, sys
@@ -57,7 +57,7 @@ async def run_traced_exec(node, *flags, prelude=""):
     finally:
         with suppress(ProcessLookupError):
             process.kill()
-        await process.wait()
+        await wait_until_closed(process)
 
 
 async def becomes_idle(process, periods=40):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.components.node import EXEC_TIMEOUT_S, Node, running_node
+from tests.harness.components.node import EXEC_TIMEOUT_S, Node, running_node, wait_until_closed
 
 pytestmark = pytest.mark.needs_root
 
@@ -106,7 +106,7 @@ async def test_terminal_permissions_are_restored_after_two_overlapping_execs(
             assert await process.stdout.readline() == b"0\n"
         for service in ending:
             running[service].stdin.close()
-            assert await running[service].wait() == 0
+            assert await wait_until_closed(running[service]) == 0
         found = os.fstat(terminal)
         assert found.st_gid == before.st_gid
         assert found.st_mode == before.st_mode

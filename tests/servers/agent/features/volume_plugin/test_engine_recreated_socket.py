@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from tests.harness.components.node import wait_until_closed
 from tests.harness.host.mounts import reachable_directory
 
 pytestmark = pytest.mark.needs_root
@@ -57,7 +58,7 @@ async def test_agent_follows_only_the_socket_that_was_mounted(follows):
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
         )
-        stack.push_async_callback(agent.wait)
+        stack.push_async_callback(wait_until_closed, agent)
         stack.callback(agent.stdin.close)
 
         async def ask():

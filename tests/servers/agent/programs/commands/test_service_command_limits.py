@@ -18,7 +18,7 @@ from strongroom.agent.programs.confinement.privileges import (
     OPEN_FILES,
     PROCESSES,
 )
-from tests.harness.components.node import PYTHON, Node, running_node
+from tests.harness.components.node import PYTHON, Node, running_node, wait_until_closed
 from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.programs.services import TAKES_TOO_MUCH
 
@@ -110,4 +110,4 @@ async def test_busy_service_does_not_use_up_the_process_limit_of_a_health_or_rel
         assert await run(node, PYTHON, "-I", "-c", FORKS, "20") == 0
     finally:
         service.kill()
-        await service.wait()
+        await wait_until_closed(service)

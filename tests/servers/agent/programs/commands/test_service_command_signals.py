@@ -20,6 +20,7 @@ from tests.harness.components.node import (
     running_node,
     start_agent_command,
     wait_for_exit,
+    wait_until_closed,
 )
 from tests.harness.host.mounts import reachable_directory
 
@@ -145,7 +146,7 @@ async def test_liveness_check_of_a_program_with_known_pid_does_not_scan_all_proc
         assert find_running(device, uid, found) == found
     assert find_running((node.mounts_root / "blue").stat().st_dev, uid, found) is None
     server.terminate()
-    await server.wait()
+    await wait_until_closed(server)
     assert find_running(device, uid, found) is None
 
 
@@ -181,7 +182,7 @@ async def test_agent_finds_main_process_of_daemon_not_started_through_agent_exec
         for child in Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split():
             os.kill(int(child), signal.SIGKILL)
         daemon.kill()
-        await daemon.wait()
+        await wait_until_closed(daemon)
 
 
 async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> None:
@@ -205,7 +206,7 @@ async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> 
             assert program.handles(signal.SIGHUP)
             send_pidfd_signal(program.pidfd, signal.SIGHUP)
         assert await waiting.stdout.readline() == b"reloaded\n"
-        assert await waiting.wait() == 0
+        assert await wait_until_closed(waiting) == 0
 
 
 async def test_one_off_job_is_not_mistaken_for_the_main_process_of_a_service(node: Node):

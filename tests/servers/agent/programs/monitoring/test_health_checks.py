@@ -18,6 +18,7 @@ from strongroom.cluster.protocol.wire import (
     HealthReport,
     VersionKey,
 )
+from tests.harness.components.node import wait_until_closed
 from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
@@ -246,7 +247,7 @@ async def test_health_check_does_not_mistake_a_reload_command_for_the_running_se
         await poll_until(lambda: "_is_program" in calls)
         assert "_list_processes" not in calls, "a program that was found is not searched for again"
         process.send_signal(signal.SIGKILL)
-        await process.wait()
+        await wait_until_closed(process)
         assert get_verdict(await wait_for_health_report(manager, 4)) == (False, "not running")
 
 

@@ -12,7 +12,7 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.programs.notifications import on_change
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
-from tests.harness.components.node import wait_for_exit
+from tests.harness.components.node import wait_for_exit, wait_until_closed
 from tests.harness.components.running_agent import enrol_agent, run_agent
 from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
@@ -95,7 +95,7 @@ async def test_sigterm_used_as_reload_signal_is_sent_even_to_a_process_without_a
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         await rotate(manager, red)
-        assert await process.wait() == 128 + signal.SIGTERM
+        assert await wait_until_closed(process) == 128 + signal.SIGTERM
 
 
 async def test_reload_command_runs_as_the_service_user_with_the_new_secret_files(
