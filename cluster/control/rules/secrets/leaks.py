@@ -85,7 +85,7 @@ def find_new_pins(
 def describe_leak(version: SecretVersion) -> str:
     """Return why a version counts as leaked, as the predicate of a sentence about it."""
     if version.exposed_at is None:
-        return "counts as leaked, because an urgent rotation followed it"
+        return "counts as leaked after an urgent rotation"
     return describe_exposure(version.exposed_by)
 
 
