@@ -7,14 +7,14 @@ import pytest
 
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
-from tests.harness.host.faketime import require_faketime
+from tests.harness.host.faketime import ONLY_THE_DATE, require_faketime
 
 pytestmark = pytest.mark.long
 
 
 def build_faketime_env(offset):
     library = str(require_faketime())
-    return {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    return {"LD_PRELOAD": library, "FAKETIME": offset, **ONLY_THE_DATE}
 
 
 def restart_manager(cluster, offset):

@@ -13,7 +13,7 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.host.faketime import require_faketime
+from tests.harness.host.faketime import ONLY_THE_DATE, require_faketime
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +32,7 @@ def _set_clock_offset(process: Process, offset: str) -> None:
     process.env |= {
         "LD_PRELOAD": str(require_faketime()),
         "FAKETIME": offset,
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        **ONLY_THE_DATE,
     }
 
 

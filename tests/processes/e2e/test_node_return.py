@@ -18,7 +18,7 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
-from tests.harness.host.faketime import require_faketime
+from tests.harness.host.faketime import ONLY_THE_DATE, require_faketime
 from tests.harness.servers.etcd_cluster import require_etcd
 
 pytestmark = pytest.mark.needs_root
@@ -167,7 +167,7 @@ def test_expired_nodes_rejoin_after_a_ten_year_old_backup_is_restored_at_a_new_a
     """After ten years, the nodes' certificates and the intermediate CAs have all expired. The nodes
     can still rejoin, because the root CA that they trust is still valid.
     """
-    later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    later = {"FAKETIME": "+3655d", **ONLY_THE_DATE}
     later["LD_PRELOAD"] = str(require_faketime())
     site.create_cluster()
     backup, agents = site.backup("old"), site.cluster.agents

@@ -18,7 +18,7 @@ from tests.harness.clusters.engines import DEFAULT_ENGINE
 from tests.harness.clusters.running import Process, wait_until
 from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
 from tests.harness.documentation.pages import read_section
-from tests.harness.host.faketime import require_faketime
+from tests.harness.host.faketime import ONLY_THE_DATE, require_faketime
 from tests.harness.host.machines import Machine, MachineNetwork
 from tests.processes.e2e.how_to_site import run_documented_command
 
@@ -247,7 +247,8 @@ def restart_later(machine: Machine, days: int) -> str:
 
     Return a prefix that runs other commands with the same fake date.
     """
-    later = f"env LD_PRELOAD={require_faketime()} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
+    variables = {"LD_PRELOAD": require_faketime(), "FAKETIME": f"+{days}d", **ONLY_THE_DATE}
+    later = "env " + " ".join(f"{name}={value}" for name, value in variables.items())
     machine.end("")
     machine.start(f"{later} {MANAGER}")
     wait_until(
