@@ -102,9 +102,12 @@ class PluginServer:
         self._changed = asyncio.Event()
 
     async def start(self, listening: socket.socket) -> None:
-        """Start serving Docker's plugin requests on the socket `listening`."""
+        """Start serving Docker's plugin requests on the socket `listening`.
+
+        Closing the server leaves the socket's file, on which systemd may go on listening.
+        """
         self._server = await asyncio.start_unix_server(
-            self._on_connection, sock=listening, limit=REQUEST_LIMIT
+            self._on_connection, sock=listening, limit=REQUEST_LIMIT, cleanup_socket=False
         )
 
     def files_changed(self) -> None:

@@ -236,6 +236,17 @@ async def test_agent_deletes_plugin_socket_at_exit_unless_another_listener_has_r
     assert config.docker_plugin.exists() is is_taken_over
 
 
+async def test_agent_leaves_the_plugin_socket_that_systemd_passed(config, manager):
+    """systemd goes on listening there, and starts the agent again at Docker's next call."""
+    with listen(config.docker_plugin) as of_systemd:
+        for _ in range(2):
+            async with run_agent(
+                replace(config, docker_plugin=None), plugin_socket=of_systemd.dup()
+            ):
+                await mount_volume(config)
+            assert config.docker_plugin.is_socket()
+
+
 async def test_volume_with_allow_empty_option_is_mounted_empty_and_filled_later(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
