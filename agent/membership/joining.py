@@ -32,7 +32,7 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
 from strongroom.cluster.protocol.api import enrolment as api
 from strongroom.cluster.protocol.api.agents import issue_secret
-from strongroom.cluster.protocol.certificate_dates import OWN_TIME, describe_dates
+from strongroom.cluster.protocol.certificate_dates import describe_dates
 from strongroom.cluster.protocol.failover import Failover
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.ids import check_name
@@ -118,8 +118,8 @@ def update_address(managers: Sequence[str], data: DataDirectory) -> str:
     trusted = _with_renewed_authorities(identity.bundle, [address])
     try:
         ProvenCluster([address], identity.id.trust_domain, trusted).send(api.read_trust_bundle())
-    except errors.Unavailable as error:
-        is_foreign = "does not verify" in error.message and OWN_TIME not in error.message
+    except errors.Unreachable as error:
+        is_foreign = error.is_untrusted and not error.is_out_of_time
         raise (refusal if is_foreign else error) from None
     ReachedAddresses(data).save_joined(address, identity)
     return address

@@ -35,12 +35,8 @@ responses have a revision header too.
 
 
 def error_response(error: errors.ClusterError, headers: dict[str, str] | None = None) -> Response:
-    """Return an error as JSON: `code`, `message`, `retryable`."""
-    return json_response(
-        {"code": error.code, "message": error.message, "retryable": error.retryable},
-        error.status,
-        headers,
-    )
+    """Return an error as JSON: `code`, `message`, `retryable`, and `reason` if it has one."""
+    return json_response(error.to_json(), error.status, headers)
 
 
 def add_revision_header(request: Request, revision: Callable[[], str]) -> None:
@@ -112,11 +108,9 @@ async def _http_error(request: Request, error: Exception) -> Response:
     if status == errors.MethodNotAllowed.status:
         return refuse_method(find_routes_of_path(request.app, request.scope))
     if status == errors.NotFound.status:
-        return error_response(errors.NotFound("there is no such path; see /openapi.json"))
-    message = "the request is not valid"
-    return json_response(
-        {"code": errors.InvalidRequest.code, "message": message, "retryable": False}, status
-    )
+        message = "there is no such path; see /openapi.json"
+        return error_response(errors.NotFound(message, reason=errors.Reason.NO_SUCH_PATH))
+    return json_response(errors.InvalidRequest("the request is not valid").to_json(), status)
 
 
 def find_routes_of_path(app: FastAPI, scope: Scope) -> list[Route]:

@@ -60,11 +60,10 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
         case ExceptionGroup(exceptions=[single]):
             # A TaskGroup wraps the exception that ended it.
             return explanation(single, admin_socket)
-        case errors.Unavailable(message=message) if message.endswith(LOCKED_ADVICE):
-            cause = message.removesuffix(LOCKED_ADVICE)
+        case errors.Unreachable(is_out_of_time=False):
             usual = _PROBABLY_LOCKED if has_manager_settings() else LOCKED_ADVICE
-            advice = _NOT_TRUSTED if "does not verify" in cause else usual
-            message = f"{cause}{_local_advice(admin_socket) or advice}"
+            advice = _NOT_TRUSTED if error.is_untrusted else usual
+            message = f"{error.summary}; {_local_advice(admin_socket) or advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
         case errors.ClusterError():
             return _with_notes(error, error.message), exit_code(error)

@@ -6,6 +6,8 @@ A script must be able to tell what happened without parsing a message. So each c
 - `status`, the HTTP status
 - `retryable`, which says whether repeating the request may help
 
+Where one code covers cases that a caller must tell apart, the error also has a `reason`.
+
 Modules raise these exceptions without knowing about HTTP. In the manager, `cluster.api.error_map`
 turns an exception into an HTTP response. In the client, `error_of` rebuilds the exception, and
 `cluster.client.output` chooses the exit code.
@@ -14,12 +16,34 @@ An error message is in lower case and has no full stop. It names the cause and w
 never contains a secret's value.
 """
 
-from typing import ClassVar, TypeVar
+from enum import StrEnum
+from typing import ClassVar, Final, TypeVar
 
 E = TypeVar("E", bound=BaseException)
 
 REVERTED_PAGE = "docs/how-to/disasters.md#a-manager-was-reverted"
 OLDER_STORE_ADVICE = f"if a manager was reverted to a snapshot, see {REVERTED_PAGE}"
+
+
+class Reason(StrEnum):
+    """Which case of its code an error is. A name never changes, but a release may add one."""
+
+    NO_SUCH_PATH = "no_such_path"
+    """`not_found`: the manager lacks the operation, probably because its release is older."""
+    OLDER_STORE = "older_store"
+    """`unavailable`: the manager's store is older than one that the client has seen."""
+    HANDSHAKE_REFUSED = "handshake_refused"
+    """`unauthenticated`: no manager accepted the client's certificate in the TLS handshake."""
+    UNREADABLE_KEYRING = "unreadable_keyring"
+    """`open_failed`: the unlock key is right, but does not lead to the store's keyring."""
+
+
+_REASONS_BY_BEGINNING: Final = {
+    "there is no such path": Reason.NO_SUCH_PATH,
+    "this manager's store has not reached that revision": Reason.OLDER_STORE,
+    "this manager's store has an older incarnation": Reason.OLDER_STORE,
+}
+"""The managers of 0.9.0 send no reason, so `error_of` derives it from their messages."""
 
 
 class ClusterError(Exception):
@@ -29,18 +53,30 @@ class ClusterError(Exception):
     status: ClassVar[int] = 500
     retryable: ClassVar[bool] = False
     default_message: ClassVar[str] = "the request failed; see the manager's log"
+    reason: Reason | None = None
     audit_detail = ""
     """If set, this error hides a denial of rights. The audit log records it, with this detail."""
     answers_only_attempt = False
     """Set by a client if no earlier attempt of the refused request may still take effect."""
 
-    def __init__(self, message: str | None = None) -> None:
+    def __init__(self, message: str | None = None, *, reason: Reason | None = None) -> None:
         super().__init__(message or self.default_message)
+        self.reason = reason
 
     @property
     def message(self) -> str:
         """The error message, which says what went wrong and what to do next."""
         return str(self.args[0])
+
+    @property
+    def problem(self) -> str:
+        """The message without its advice, which follows the first semicolon. For display only."""
+        return self.message.partition(";")[0]
+
+    def to_json(self) -> dict[str, object]:
+        """Return the fields by which a client rebuilds the error. A missing reason is left out."""
+        reason = {"reason": self.reason.value} if self.reason else {}
+        return {"code": self.code, "message": self.message, "retryable": self.retryable, **reason}
 
 
 class InvalidRequest(ClusterError):
@@ -332,6 +368,22 @@ class Unavailable(ClusterError):
     default_message = "the manager cannot answer now; try again, or use another manager"
 
 
+class Unreachable(Unavailable):
+    """This process could open no connection. A client gets it as a plain `unavailable`."""
+
+    def __init__(
+        self, causes: str, advice: str, *, is_untrusted: bool = False, is_out_of_time: bool = False
+    ) -> None:
+        self.summary = f"no manager answers ({causes})"
+        super().__init__(f"{self.summary}; {advice}")
+        self.causes = causes
+        """What happened at each address."""
+        self.is_untrusted = is_untrusted
+        """Whether a server responded with a certificate that does not verify."""
+        self.is_out_of_time = is_out_of_time
+        """Whether a manager's certificate was refused for its dates, as under a wrong clock."""
+
+
 class NoQuorum(Unavailable):
     """No majority of managers can be reached."""
 
@@ -440,17 +492,29 @@ class InvariantViolation(RuntimeError):
     """A bug has led to a state that should be impossible. This exception ends the process."""
 
 
-def error_of(code: object, message: object) -> ClusterError | None:
-    """Return the error for a response's `code` and `message`, or None for an unknown code."""
+def error_of(code: object, message: object, reason: object = None) -> ClusterError | None:
+    """Return the error for a response's fields, or None for an unknown code.
+
+    An unknown reason is dropped, so the caller treats the error by its code alone.
+    """
     kinds: list[type[ClusterError]] = list(ClusterError.__subclasses__())
     while kinds:
         kind = kinds.pop()
         if kind.code == code:
             text = message if isinstance(message, str) and message else kind.default_message
             # Skips the class's constructor: some need arguments that only the manager has.
-            return kind.__new__(kind, text)
+            error = kind.__new__(kind, text)
+            error.reason = _read_reason(reason, text)
+            return error
         kinds.extend(kind.__subclasses__())
     return None
+
+
+def _read_reason(reason: object, message: str) -> Reason | None:
+    if reason is not None:
+        return next((known for known in Reason if known == reason), None)
+    old = _REASONS_BY_BEGINNING.items()
+    return next((known for beginning, known in old if message.startswith(beginning)), None)
 
 
 def first_error(group: BaseExceptionGroup[E]) -> E:

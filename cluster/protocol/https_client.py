@@ -29,8 +29,6 @@ LOCKED_ADVICE = (
     "otherwise check that it runs, and its address"
 )
 
-_NO_RESPONSE = "no manager answers ("
-
 CONNECT_TIMEOUT_S = 5.0
 """The timeout for connecting to one manager, including the TLS handshake."""
 HEAD_START_S = 2.0
@@ -109,11 +107,9 @@ def cause_of(error: errors.ClusterError) -> str:
     This module's messages assume that the server is a manager. Use this function when it is not,
     for example in a hook.
     """
-    cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
-    cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
-    if cause.startswith(_NO_RESPONSE):
-        return cause.removeprefix(_NO_RESPONSE)
-    return cause.partition(";")[0].replace("the manager", "it")
+    if isinstance(error, errors.Unreachable):
+        return error.causes
+    return error.problem.replace("the manager", "it")
 
 
 def _connect_first(
@@ -135,16 +131,20 @@ def _connect_first(
                 return connected
         if connected := handshakes.wait(float("inf")):
             return connected
-    failures, advice = [], LOCKED_ADVICE
+    failures, is_untrusted, is_out_of_time = [], False, False
     for endpoint in endpoints:
         failure = handshakes.failures[endpoint]
         failures.append(f"{endpoint}: {_describe_failure(failure)}")
+        is_untrusted = is_untrusted or isinstance(failure, ssl.SSLCertVerificationError)
         # Only the servers that are no managers, such as hooks, are known by their host names.
         if context and not context.check_hostname and certificate_dates.is_out_of_time(failure):
             failures[-1] += f": {certificate_dates.fetch_dates(endpoint, context)}"
-            advice = certificate_dates.CLOCK_ADVICE
-    raise errors.Unavailable(
-        f"{_NO_RESPONSE}{'; '.join(failures) or 'no address given'}); {advice}"
+            is_out_of_time = True
+    raise errors.Unreachable(
+        "; ".join(failures) or "no address given",
+        certificate_dates.CLOCK_ADVICE if is_out_of_time else LOCKED_ADVICE,
+        is_untrusted=is_untrusted,
+        is_out_of_time=is_out_of_time,
     )
 
 
@@ -402,7 +402,9 @@ def stream_lines(
         try:
             connection, host = connect_any(endpoints, context, trust_domain, wait)
         except errors.Unavailable:
-            raise errors.Unauthenticated(CERTIFICATE_REFUSED) from None
+            raise errors.Unauthenticated(
+                CERTIFICATE_REFUSED, reason=errors.Reason.HANDSHAKE_REFUSED
+            ) from None
 
 
 def exchange_over(

@@ -61,9 +61,9 @@ def stated_error(content: dict[str, object], status: int = 500) -> ClusterError:
 
     If the body's error code is unknown, the HTTP `status` determines the exception class.
     """
-    message = content.get("message")
+    stated = content.get("message"), content.get("reason")
     known = _BY_STATUS.get(status, InternalFailure).code
-    error = errors.error_of(content.get("code"), message) or errors.error_of(known, message)
+    error = errors.error_of(content.get("code"), *stated) or errors.error_of(known, *stated)
     return error or InternalFailure()
 
 

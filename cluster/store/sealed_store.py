@@ -289,7 +289,10 @@ class SealedStore:
         if is_behind():
             is_same = seen.incarnation == self.incarnation
             what = "has not reached that revision" if is_same else "has an older incarnation"
-            raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
+            raise errors.Unavailable(
+                f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}",
+                reason=errors.Reason.OLDER_STORE,
+            )
 
     async def mark(self) -> int:
         """Commit a dummy write, wait until the view has it, and return its revision.

@@ -151,11 +151,15 @@ class Page(TypedDict):
 
 
 class Error(TypedDict):
-    """The response to a failed request. If `retryable` is true, a retry may succeed."""
+    """The response to a failed request. If `retryable` is true, a retry may succeed.
+
+    Some errors have a `reason`, which says which case of their `code` they are.
+    """
 
     code: str
     message: str
     retryable: bool
+    reason: NotRequired[str]
 
 
 class StreamError(TypedDict):

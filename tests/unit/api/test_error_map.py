@@ -26,7 +26,7 @@ def build_failing_app(error: Exception) -> ASGIApp:
 
 
 def parse_error(response: ApiResponse) -> tuple[int, str, bool]:
-    assert set(response.body) == {"code", "message", "retryable"}
+    assert set(response.body) - {"reason"} == {"code", "message", "retryable"}
     assert response.headers["cache-control"] == "no-store"
     return response.status, response.body["code"], response.body["retryable"]
 
@@ -66,7 +66,9 @@ async def test_unexpected_exception_is_logged_without_its_text() -> None:
 
 
 async def test_unknown_path_gets_404_and_unknown_method_405(lab: ApiLab) -> None:
-    assert parse_error(await lab.request("GET", f"/v1/{CANARY}"))[:2] == (404, "not_found")
+    unknown = await lab.request("GET", f"/v1/{CANARY}")
+    assert parse_error(unknown)[:2] == (404, "not_found")
+    assert unknown.body["reason"] == "no_such_path"
     refused = await lab.request("PUT", "/v1/secrets")
     assert parse_error(refused)[:2] == (405, "method_not_allowed")
     assert refused.headers["allow"] == "GET, POST"

@@ -1,18 +1,24 @@
 """Tests the error classes' codes, default messages and retry flags."""
 
+import json
 import re
 
 import pytest
 
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, Unavailable
+from strongroom.cluster.protocol.responses import stated_error
 
 
 def list_error_classes(root: type[ClusterError]) -> list[type[ClusterError]]:
     return [root, *(kind for child in root.__subclasses__() for kind in list_error_classes(child))]
 
 
-CLASSES = [kind for kind in list_error_classes(ClusterError) if kind.__module__ == errors.__name__]
+CLASSES = [
+    kind
+    for kind in list_error_classes(ClusterError)
+    if kind.__module__ == errors.__name__ and kind is not errors.Unreachable
+]
 
 
 def test_error_codes_are_unique_and_snake_case() -> None:
@@ -44,3 +50,23 @@ def test_error_lookup_by_code_returns_the_matching_class_or_none() -> None:
         assert str(named) == "what to do"
     assert errors.error_of("no_such_code", "x") is None
     assert errors.error_of(None, None) is None
+
+
+def rebuild(error: ClusterError) -> ClusterError:
+    return stated_error(json.loads(json.dumps(error.to_json())), error.status)
+
+
+@pytest.mark.parametrize("reason", [None, *errors.Reason])
+def test_reason_reaches_the_client_whatever_the_message_says(reason) -> None:
+    rebuilt = rebuild(Unavailable("any wording", reason=reason))
+    assert (rebuilt.code, rebuilt.reason) == ("unavailable", reason)
+
+
+@pytest.mark.parametrize("reason", ["of_a_later_release", 7, ["older_store"]])
+def test_unknown_reason_leaves_an_error_with_only_its_code(reason) -> None:
+    rebuilt = errors.error_of("not_found", "there is no such path", reason)
+    assert (type(rebuilt), rebuilt.reason) == (errors.NotFound, None)
+
+
+def test_manager_that_reaches_no_peer_does_not_seem_unreachable_to_its_client() -> None:
+    assert type(rebuild(errors.Unreachable("a:7444: refused", "start it"))) is Unavailable
