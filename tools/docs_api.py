@@ -11,7 +11,7 @@ from functools import partial
 from strongroom.cluster.api.openapi import Schema, declared_operations, openapi_document
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.protocol.api.declaration import Operation
-from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
+from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Reason
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
@@ -285,9 +285,9 @@ def _errors() -> Iterator[str]:
         "says what is wrong and what to do. It may name an object, and quotes nothing else of the",
         "request.",
         "",
-        "If a code covers cases that a client must tell apart, the error also has a `reason`:",
-        "`no_such_path` if the manager lacks the operation, or `older_store` if its store is older",
-        "than the revision that the client sent. Treat an unknown reason like a missing one.",
+        "If a code covers cases that a client must tell apart, the error also has a `reason`,",
+        f"one of {', '.join(f'`{reason}`' for reason in Reason)}.",
+        "Treat an unknown reason like a missing one.",
         "",
         "A `retryable` error (status 429 or 503) may go away: send the same request again, under",
         "the same request id, to any manager. After an `integrity_error`, stop: repeat nothing",

@@ -36,6 +36,20 @@ class Reason(StrEnum):
     """`unauthenticated`: no manager accepted the client's certificate in the TLS handshake."""
     UNREADABLE_KEYRING = "unreadable_keyring"
     """`open_failed`: the unlock key is right, but does not lead to the store's keyring."""
+    INVALID_REPLICAS = "invalid_replicas"
+    """`invalid_request`: a service's number of replicas is out of range."""
+    INVALID_CONSTRAINT = "invalid_constraint"
+    """`invalid_request`: a constraint cannot be parsed, or there are too many."""
+    INVALID_MODE = "invalid_mode"
+    """`invalid_reference`: a file's mode cannot be parsed, or lets others write."""
+    TARGET_TAKEN = "target_taken"
+    """`invalid_reference`: another file of the service has that name."""
+    UNUSABLE_SOURCE = "unusable_source"
+    """`invalid_reference`: the secret or config does not exist, or the caller may not use it."""
+    TEMPLATE_INCOMPLETE = "template_incomplete"
+    """`invalid_reference`: a template inserts a secret or config that the service lacks."""
+    SERVICES_LOSE_ACCESS = "services_lose_access"
+    """`conflict`: services would keep what their operators may not use; see `keep_services`."""
 
 
 _REASONS_BY_BEGINNING: Final = {
