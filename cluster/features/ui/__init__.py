@@ -7,6 +7,7 @@ It imports no other feature, but its audit page calls an API route of the featur
     command    the flags of `strongroom ui`
     server     the HTTP server, its sockets and its URL
     guard      access checks (Host, Origin, one-time URL, cookie) and response headers
+    identity   the operator and cluster that a running page stays with
     client     requests to the managers, and handling of denied requests
     pages      routes, templates, live updates
     commands   the shell commands that pages suggest

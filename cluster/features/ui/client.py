@@ -3,16 +3,20 @@
 This module sends only read requests, and never fetches a secret's value.
 """
 
-from argparse import Namespace
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.client.retained_files import SEEING_ALL
 from strongroom.cluster.protocol.api.declaration import ApiRequest
-from strongroom.cluster.protocol.errors import InvariantViolation, NotFound, PermissionDenied
+from strongroom.cluster.protocol.errors import (
+    InvariantViolation,
+    NotFound,
+    PermissionDenied,
+    Unauthenticated,
+)
 
 AT_ONCE: Final = 8
 """The maximum number of concurrent API requests while rendering one web page."""
@@ -24,15 +28,16 @@ Denied requests are audited, so frequent retries would flood the audit log.
 """
 
 
+def is_refusal(error: Exception) -> bool:
+    """Return whether a manager has decided on a request, so that a repetition would not help."""
+    return isinstance(error, Unauthenticated | PermissionDenied | NotFound)
+
+
 class PageClient:
-    """Sends the API requests that are needed to render one web page.
+    """Sends the API requests that are needed to render one web page."""
 
-    Each rendering opens a new connection, so that the renewal, expiry or replacement of the
-    operator's certificate takes effect immediately.
-    """
-
-    def __init__(self, args: Namespace, cache: dict[str, Any] | None = None) -> None:
-        self._connection = connect(args)
+    def __init__(self, connection: Connection, cache: dict[str, Any] | None = None) -> None:
+        self._connection = connection
         self.context = self._connection.context
         self.managers = self._connection.managers
         self.max_bytes = self._connection.max_bytes
@@ -58,24 +63,27 @@ class PageClient:
         `what` names the requested data, so that the page can tell the operator which data is
         hidden.
         """
-        try:
-            return self.send(request)
-        except PermissionDenied:
+        response = self._send_unless_denied(request)
+        if response is None:
             self.hidden.append(what)
-            return None
+        return response
 
     def send_optional[R](self, request: ApiRequest[R]) -> R | None:
         """Send `request` and return the response, or None on PermissionDenied or NotFound."""
-        key = f"refused {request.target}"
+        try:
+            return self._send_unless_denied(request)
+        except NotFound:
+            return None
+
+    def _send_unless_denied[R](self, request: ApiRequest[R]) -> R | None:
+        key = f"refused {self.context.role} {request.target}"
         if key in self.cache and self.now() < self.cache[key] + REFUSED_FOR:
             return None
         try:
             return self.send(request)
         except PermissionDenied:
             self.cache[key] = self.now()
-        except NotFound:
-            pass
-        return None
+            return None
 
     def each[T, R](self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
         """Call `fetch` on each item of `wanted` in parallel, and return the results in order."""

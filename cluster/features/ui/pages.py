@@ -7,6 +7,7 @@ characters are neutralised too, so that a malicious label cannot hide or reorder
 
 import asyncio
 from argparse import Namespace
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -21,15 +22,15 @@ from starlette.responses import HTMLResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from strongroom.cluster.client.cluster_flag import choose_flag
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.retained_files import SEEING_ALL
 from strongroom.cluster.features.ui import filters, picture
 from strongroom.cluster.features.ui.advice import advise
-from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.client import PageClient, is_refusal
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.forms.offers import Offers
+from strongroom.cluster.features.ui.identity import Identity
 from strongroom.cluster.features.ui.views import (
     audit,
     cluster,
@@ -53,6 +54,11 @@ SHARE: Final = 10
 """The minimum pause between a page's live updates, as a multiple of its rendering time.
 
 Each open page then uses only a small share of the managers' time.
+"""
+RECENT: Final = 3
+"""The pause follows the fastest of this many renderings.
+
+A single slow one has waited for a manager that failed, and the page must show that failure soon.
 """
 READING: Final = SEEING_ALL | {"deployer", "member"}
 """The operator roles that can view pages in the web UI: all roles except `backup`."""
@@ -131,6 +137,8 @@ class Drawn(NamedTuple):
     html: str
     status: int
     is_outage: bool = False
+    is_refused: bool = False
+    """Whether a manager refused a request. Each repetition would add to the audit log."""
 
 
 class _Templates(Environment):
@@ -172,12 +180,12 @@ class Pages:
     """Renders the pages of the web UI for the operator who started `strongroom ui`."""
 
     def __init__(self, args: Namespace, clock: Clock) -> None:
-        self._args = args
+        self.identity = Identity(args)
         self._clock = clock
         self._cache: dict[str, Any] = {}
         self._tabs = [view for view in VIEWS if view.heading]
-        self._commands = Commands(choose_flag(getattr(args, "context", None)).context)
-        rights = Offers(args, clock)
+        self._commands = Commands(None)
+        rights = Offers(self.identity, clock)
         self.offers = rights if getattr(args, "edit", False) else None
         self._templates = _Templates(
             loader=FileSystemLoader(_HERE / "templates"),
@@ -215,27 +223,28 @@ class Pages:
 
         async def respond(request: Request) -> Response:
             query = {**request.query_params, **request.path_params}
-
-            def draw() -> Drawn:
-                return self.draw(shown, query)
-
-            if "text/event-stream" in request.headers.get("accept", ""):
-                return StreamingResponse(
-                    self._updates(draw, shown.pause_s), media_type="text/event-stream"
-                )
-            drawn = await run_in_threadpool(draw)
-            return HTMLResponse(drawn.html, drawn.status)
+            return await self.respond(request, shown, query)
 
         return Route(shown.path, respond, methods=["GET"])
+
+    async def respond(self, request: Request, shown: Shown, query: Query) -> Response:
+        """Return the page `shown`, or its live updates if `request` asks for them."""
+        draw = partial(self.draw, shown, query)
+        if "text/event-stream" in request.headers.get("accept", ""):
+            updates = self._updates(draw, shown.pause_s)
+            return StreamingResponse(updates, media_type="text/event-stream")
+        drawn = await run_in_threadpool(draw)
+        return HTMLResponse(drawn.html, drawn.status)
 
     def draw(self, shown: Shown, query: Query) -> Drawn:
         """Render a page or, if that fails, an error page with advice."""
         client: PageClient | None = None
+        self._commands.context = self.identity.choose_flag()
         try:
-            client = PageClient(self._args, self._cache)
+            client = PageClient(self.identity.connect(), self._cache)
             values = shown.view(client, self._commands, query)
             html = self._html(shown.template, values, client, shown)
-            return Drawn(html, OK, bool(values.get("is_outage")))
+            return Drawn(html, OK, bool(values.get("is_outage")), bool(values.get("is_refused")))
         except Exception as error:  # noqa: BLE001  # the top level of a page, as `main` of a command
             return self._failure(error, client, shown)
 
@@ -249,8 +258,11 @@ class Pages:
             role = client.context.role
             message = f"the role {role} may not see this, or it does not exist; ask an admin"
         status = error.status if isinstance(error, errors.ClusterError) else 503
-        values = {"message": message, "denied": denied}
-        return Drawn(self._html("failure.html", values, client, shown), status)
+        # Without a client, nothing was sent, and a new login can repair the page.
+        is_refused = client is not None and is_refusal(error)
+        values = {"message": message, "denied": denied, "is_refused": is_refused}
+        html = self._html("failure.html", values, client, shown)
+        return Drawn(html, status, is_refused=is_refused)
 
     def _html(
         self, template: str, values: dict[str, object], client: PageClient | None, shown: Shown
@@ -277,19 +289,23 @@ class Pages:
         """Yield a page's HTML as a server-sent event, initially and whenever it changes.
 
         A heartbeat event named `drawn` is sent even if nothing has changed. It says when the next
-        heartbeat is due, so that the browser can detect stalled updates.
+        heartbeat is due, so that the browser can detect stalled updates. After a refusal, the
+        event `refused` ends the updates.
         """
-        sent = ""
+        sent, took_s = "", deque([0.0], RECENT)
         while True:
             started_s = self._clock.monotonic_s()
             drawn = await run_in_threadpool(draw)
-            took_s = self._clock.monotonic_s() - started_s
+            took_s.append(self._clock.monotonic_s() - started_s)
             if drawn.html != sent:
                 sent = drawn.html
                 yield "".join(f"data: {line}\n" for line in sent.splitlines()) + "\n"
+            if drawn.is_refused:
+                yield "event: refused\ndata:\n\n"
+                return
             # A failure takes its time by waiting for managers, not by loading them.
             has_failed = drawn.status != OK or drawn.is_outage
-            wait_s = PAUSE_S if has_failed else max(pause_s, SHARE * took_s)
+            wait_s = PAUSE_S if has_failed else max(pause_s, SHARE * min(took_s))
             yield f"event: drawn\ndata: {wait_s:.1f}\n\n"
             await asyncio.sleep(wait_s)
 

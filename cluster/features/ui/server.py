@@ -150,7 +150,7 @@ class Server:
         entropy = Entropy()
         more: list[Callable[[Pages], list[Route]]] = []
         if args.edit:
-            more.append(lambda pages: Forms(args, entropy, pages).routes())
+            more.append(lambda pages: Forms(entropy, pages).routes())
         if addition is None:
             connect(args)
         else:

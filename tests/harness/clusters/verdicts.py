@@ -18,6 +18,7 @@ from collections import Counter
 from typing import NamedTuple
 from unittest import mock
 
+from strongroom.cluster.client.connection import connect
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.views import services as page
 from tests.harness.clusters.running import wait_until
@@ -255,7 +256,7 @@ class ChangeTrial:
             findings.discard("unhealthy service_failing")
         tasks = re.search(rf"^{self.name} +(.+?)  ", self.run_ok("service ls"), re.MULTILINE)[1]
         with _ENVIRONMENT, mock.patch.dict(os.environ, self.shell.env):
-            client = PageClient(Namespace(context=None))
+            client = PageClient(connect(Namespace(context=None)))
         badges = [row[1:] for row in page.detail(client, None, {"name": self.name})["tasks"]]
         return Views(findings, tasks, [task.get("state") for task in self._list_tasks()], badges)
 

@@ -193,7 +193,7 @@ def check_exposure(old: OldCluster) -> None:
 
 def check_pages(old: OldCluster) -> None:
     args = Namespace(context=None, edit=True)
-    pages = application(args, Clock(), lambda drawn: Forms(args, Entropy(), drawn).routes())
+    pages = application(args, Clock(), lambda drawn: Forms(Entropy(), drawn).routes())
     paths = [view.path.format(name=PAGES.get(view.path), id=old.rollout) for view in VIEWS]
     paths += ["/edit/evict?node=n1", "/edit/remove-secret?secret=often"]
     texts = {}

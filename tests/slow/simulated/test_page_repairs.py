@@ -67,9 +67,11 @@ def test_every_page_skips_the_version_that_crashed_before(fail, check):
     assert trial.run(CHANGES["rotate"]).code == 6
     assert "rollback web-v --to 1<" in draw("/secrets/{name}", name="web-v")
     assert find_repairs() == {"/edit/roll-back?secret=web-v&version=1"}
-    args = Namespace(context=None, edit=True)
-    offers, entries = pages.Pages(args, Clock()).offers, Entries({"secret": "web-v"})
-    form = FORMS["/edit/roll-back"].view(PageClient(args), offers, entries)
+    site, entries = (
+        pages.Pages(Namespace(context=None, edit=True), Clock()),
+        Entries({"secret": "web-v"}),
+    )
+    form = FORMS["/edit/roll-back"].view(PageClient(site.identity.connect()), site.offers, entries)
     assert form["defaults"] == {"version": "1"}
 
 

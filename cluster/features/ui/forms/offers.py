@@ -3,11 +3,10 @@
 This is a convenience, not access control: the managers still authorise every request.
 """
 
-from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from strongroom.cluster.client.connection import connect
+from strongroom.cluster.features.ui.identity import Identity
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.api import teams
 
@@ -28,8 +27,8 @@ class Offers:
     from a manager, and so may raise an API error.
     """
 
-    def __init__(self, args: Namespace, clock: Clock) -> None:
-        self._args = args
+    def __init__(self, identity: Identity, clock: Clock) -> None:
+        self._identity = identity
         self._clock = clock
         self._fetched_s: float | None = None
         self._role = ""
@@ -83,7 +82,7 @@ class Offers:
         now_s = self._clock.monotonic_s()
         if self._fetched_s is not None and now_s - self._fetched_s < CACHED_S:
             return
-        connection = connect(self._args)
+        connection = self._identity.connect()
         context = connection.context
         found = connection.send(teams.list_teams())["teams"] if context.role == "member" else []
         self._role, self._grants = context.role, _granted(found, context.operator)

@@ -14,7 +14,6 @@ same outcome. Outcomes and errors are stored only in memory, and never contain a
 
 import asyncio
 import hmac
-from argparse import Namespace
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,13 +21,11 @@ from typing import Final
 
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from strongroom.cluster.client.cluster_flag import choose_flag
-from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.failures import explanation
-from strongroom.cluster.features.ui.client import PageClient
+from strongroom.cluster.features.ui.client import PageClient, is_refusal
 from strongroom.cluster.features.ui.commands import Commands
 from strongroom.cluster.features.ui.forms import eviction, secrets, services
 from strongroom.cluster.features.ui.forms.form import (
@@ -76,11 +73,9 @@ class _Attempt:
 class Forms:
     """Serves the forms of `strongroom ui --edit`, and remembers recent submissions."""
 
-    def __init__(self, args: Namespace, entropy: Entropy, pages: Pages) -> None:
+    def __init__(self, entropy: Entropy, pages: Pages) -> None:
         if pages.offers is None:
             raise InvariantViolation("forms need --edit")
-        self._args = args
-        self._commands = Commands(choose_flag(getattr(args, "context", None)).context)
         self._entropy = entropy
         self._pages = pages
         self._offers = pages.offers
@@ -105,9 +100,9 @@ class Forms:
             given = request.query_params
             query = {name: "\n".join(given.getlist(name)) for name in given}
             if request.headers.get("accept") == "text/plain":  # for forms.js
-                return PlainTextResponse(self._commands.command(*form.words(Entries(query))))
-            drawn = await run_in_threadpool(self._pages.draw, shown, query)
-            return HTMLResponse(drawn.html, drawn.status)
+                commands = Commands(self._pages.identity.choose_flag())
+                return PlainTextResponse(commands.command(*form.words(Entries(query))))
+            return await self._pages.respond(request, shown, query)
 
         return Route(FORMS + form.name, respond, methods=["GET", "POST"])
 
@@ -146,7 +141,7 @@ class Forms:
             progress = progress_of(client, outcome)
         except (ClusterError, OSError) as error:
             why = f"the change is stored, but its progress is not known: {explanation(error)[0]}"
-            progress = {"lines": [Line("warn", why)]}
+            progress = {"lines": [Line("warn", why)], "is_refused": is_refusal(error)}
         return {"outcome": outcome, "same": commands.command(*outcome.words), **progress}
 
     async def _receive(self, form: Form, request: Request) -> Response:
@@ -213,7 +208,7 @@ class Forms:
             return FieldError(WHOLE_FORM, "the entries are too long; shorten them")
         entries = Entries(parts.texts)
         try:
-            connection = connect(self._args)
+            connection = self._pages.identity.connect()
             submission = Submission(entries, parts.values, connection, parts.texts["request_id"])
             return replace(form.submit(submission), words=form.words(entries))
         except FieldError as error:

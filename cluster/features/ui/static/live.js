@@ -6,10 +6,14 @@
 "use strict";
 
 const LATE_MS = 5000; // how much later than announced a drawing may arrive
+const LIVE_S = 5; // a page that is drawn less often is not called live
 const state = document.getElementById("live");
+const BEGAN_WITH_FAILURE = document.getElementById("failure") !== null;
 let latest = null; // a drawing that is not shown completely yet
 let silence = "paused: connecting"; // why no drawings arrive, or ""
+let pauseS = 0; // the time between two drawings
 let lateTimer = 0;
+let stream = null;
 
 function addCopyButtons(within) {
   for (const line of within.querySelectorAll("[data-copy]")) {
@@ -88,7 +92,8 @@ function showLatest() {
     if (focused !== document.activeElement) focused?.focus({ preventScroll: true });
     document.dispatchEvent(new Event("updated"));
   }
-  const text = silence || (latest === null ? "live" : "paused while text is selected");
+  const pace = pauseS > LIVE_S ? `updates every ${Math.round(pauseS)} s` : "live";
+  const text = silence || (latest === null ? pace : "paused while text is selected");
   if (state.textContent !== text) state.textContent = text;
   state.classList.toggle("on", text === "live");
 }
@@ -102,29 +107,43 @@ function setSilence(why) {
 function connect() {
   const source = new EventSource(location.href);
   source.onmessage = (event) => {
-    latest = new DOMParser().parseFromString(event.data, "text/html");
+    const page = new DOMParser().parseFromString(event.data, "text/html");
+    // The page behind an error may need its own styles and scripts, or must not be polled.
+    if (BEGAN_WITH_FAILURE && !page.getElementById("failure")) {
+      source.close();
+      location.reload();
+      return;
+    }
+    latest = page;
     addCopyButtons(latest);
     setSilence("");
   };
   // Follows each drawing, changed or not, with the seconds until the next one.
   source.addEventListener("drawn", (event) => {
+    pauseS = Number(event.data);
     setSilence("");
     const late = () => setSilence("paused: waiting for the managers");
-    lateTimer = setTimeout(late, Number(event.data) * 1000 + LATE_MS);
+    lateTimer = setTimeout(late, pauseS * 1000 + LATE_MS);
+  });
+  // The managers audit each refusal, so only the reader repeats the request.
+  source.addEventListener("refused", () => {
+    source.close();
+    document.removeEventListener("visibilitychange", follow);
+    setSilence("paused: updates when you reload");
   });
   source.onerror = () => setSilence("paused: run `strongroom ui` again if it has ended");
   return source;
 }
 
+function follow() {
+  stream?.close();
+  stream = document.hidden ? null : connect();
+  setSilence("paused: connecting");
+}
+
 addCopyButtons(document);
 
 if (state !== null && !document.querySelector("[data-still]")) {
-  let source = null;
-  const follow = () => {
-    source?.close();
-    source = document.hidden ? null : connect();
-    setSilence("paused: connecting");
-  };
   document.addEventListener("visibilitychange", follow);
   document.addEventListener("selectionchange", showLatest);
   follow();

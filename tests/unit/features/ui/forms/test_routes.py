@@ -89,7 +89,7 @@ def objects(manager: Canned) -> None:
 def pages() -> Starlette:
     """Return the web application, which the tests share so that its templates compile only once."""
     args = Namespace(context=None, edit=True)
-    return application(args, Clock(), lambda drawn: Forms(args, Entropy(), drawn).routes())
+    return application(args, Clock(), lambda drawn: Forms(Entropy(), drawn).routes())
 
 
 @pytest.fixture
