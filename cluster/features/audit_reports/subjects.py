@@ -12,13 +12,14 @@ from typing import Final
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.secrets.comparisons import compared_names
 from strongroom.cluster.control.rules.services.attachments import described_resources
-from strongroom.cluster.protocol.audit_changes import EVICTED_NODE, TASK
+from strongroom.cluster.protocol.audit_changes import EVICTED_NODE, TASK, UNLOCK_KEY
 from strongroom.cluster.store.records.audit import AuditEntry
 
 _KIND_OF_VALUE: Final = {
     "hook": "hook",
     TASK: "node",
     EVICTED_NODE: "node",
+    UNLOCK_KEY: "unlock-key",
     "member": "operator",
     "waiting-member": "operator",
 }
