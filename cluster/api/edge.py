@@ -14,7 +14,8 @@ So `Edge` waits at a barrier before it authenticates the caller. A barrier needs
 Deliveries to nodes have their own barrier, in `cluster.dispatcher`.
 
 A barrier cannot show that the whole store went back in time. So each response carries the store's
-revision, and the client sends that revision with its next request.
+revision, and the client sends that revision with its next request. The requests that go on without
+a majority do not wait for that revision, because this manager may never get it.
 
 `LocalEdge` serves the admin socket. Root on a manager's machine can use that socket even if no
 operator can log in. It needs no certificate, and has none of the network API's limits. Its requests
@@ -23,7 +24,7 @@ run as `local-root`, whose rights are defined in `cluster.control.policy`.
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -100,6 +101,12 @@ RESERVED_WAITING: Final = 64
 """How many of the slots for concurrent long polls are reserved for admins."""
 BRIEF_S: Final = 2.0
 """How long a request that must also work without a majority waits at the barrier."""
+PROMPT_S: Final = 0.25
+"""How long a write that skipped the barrier may take before the majority is asked after all."""
+_UNCONFIRMED: Final = (
+    "no majority of managers is reachable, and this manager's own data are too old to answer you; "
+    "as root on a manager, run `strongroom status --admin-socket`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,12 +142,15 @@ class Edge:
         return False
 
     async def _wait_for_others(self) -> None:
+        if self._has_other_managers():
+            await self.store.barrier()
+
+    def _has_other_managers(self) -> bool:
         # A manager acknowledges a write only once its view has it, so the only one cannot lag. It
         # cannot miss a second manager either, because it has admitted that manager itself.
         managers = self.store.view.managers
         states = [stored.record.state for stored in managers.intact()]
-        if managers.has_damage or len(states) - states.count(ManagerState.REMOVED) != 1:
-            await self.store.barrier()
+        return managers.has_damage or len(states) - states.count(ManagerState.REMOVED) != 1
 
     async def principal(self, request: Request) -> Principal:
         """Wait at the barrier, authenticate a request, and return the caller with their rights.
@@ -163,12 +173,13 @@ class Edge:
         """
         is_current = await self.brief_barrier()
         try:
-            return await self._authenticate(request, is_current=is_current)
+            await self.catch_up(request, may_lag=not is_current)
+            return self._identify(request, is_current=is_current)
         except errors.ClusterError:
             may_lag = self.store.majority.is_lost or not (is_current or self.store.view.faults)
             if may_lag and _get_kind(request) is Kind.OPERATOR:
                 self._name_other_managers(request)
-                raise errors.NoQuorum from None
+                raise errors.NoQuorum(_UNCONFIRMED) from None
             raise
 
     async def _barrier_for(self, request: Request) -> bool:
@@ -198,8 +209,11 @@ class Edge:
             self.refusals.note_certificate(caller, address, request, reason_of(error))
 
     async def _authenticate(self, request: Request, *, is_current: bool = True) -> Principal:
-        """Return the caller's rights. A refusal is audited, unless the view may be outdated."""
         await self.catch_up(request)
+        return self._identify(request, is_current=is_current)
+
+    def _identify(self, request: Request, *, is_current: bool) -> Principal:
+        """Return the caller's rights. A refusal is audited, unless the view may be outdated."""
         address = request.client.host if request.client else ""
         try:
             principal = principal_of(caller_of(request.scope), self.store.view, address)
@@ -249,15 +263,44 @@ class Edge:
     async def context_without_barrier(self, request: Request) -> RequestContext | None:
         """Return the context of an admin's write without waiting, or None for any other caller.
 
-        Use it only for a write whose transaction compares all that it reads. If that write is
-        refused, repeat it with `context`, because the refusal may rest on an outdated view.
+        Use it only for a write whose transaction compares all that it reads, and run that write
+        through `unless_cut_off`. If it is refused, repeat it with `context`, because the refusal
+        may rest on an outdated view.
         """
+        if self.store.majority.is_in_doubt:
+            return None  # only a barrier can refuse the write with a known outcome
         with suppress(errors.ClusterError):
             self.store.majority.check()
             principal = await self._authenticate(request, is_current=False)
             if principal.role is Role.ADMIN:
                 return replace(await self._build_context(request, principal), skips_barrier=True)
         return None
+
+    async def unless_cut_off[T](self, request: Request, write: Awaitable[T]) -> T:
+        """Return the result of a write that skipped the barrier, unless no majority responds.
+
+        A manager that has just been cut off would wait long for its transaction. So beside a slow
+        write, it asks the majority. If that fails, OutcomeUnknown sends the client to another one.
+        """
+
+        async def watch() -> None:
+            await asyncio.sleep(PROMPT_S)
+            try:
+                if self._has_other_managers():
+                    await self.store.engine.barrier()  # the store's could queue behind another
+            except errors.ClusterError:
+                self._name_other_managers(request)
+                limit.reschedule(0)
+
+        try:
+            async with asyncio.timeout(None) as limit:
+                watching = asyncio.create_task(watch(), name="late-barrier")
+                try:
+                    return await write
+                finally:
+                    watching.cancel()
+        except TimeoutError:
+            raise errors.OutcomeUnknown from None
 
     async def _build_context(self, request: Request, principal: Principal) -> RequestContext:
         sent_id = request.headers.get(REQUEST_ID_HEADER)
@@ -301,16 +344,19 @@ class Edge:
             async with self.store.majority.required():
                 yield
 
-    async def catch_up(self, request: Request) -> None:
+    async def catch_up(self, request: Request, *, may_lag: bool = False) -> None:
         """Wait until this manager has the revision in the request's header.
 
-        This lets a client read its own writes on any manager.
+        This lets a client read its own writes on any manager. With `may_lag`, only the revision's
+        incarnation is required: a manager that a recovery has left behind must not respond.
         """
         text = request.headers.get(error_map.REVISION_HEADER)
         if text is None:
             return
         seen, view = Revision.parse(text), self.store.view
         is_ahead = seen.incarnation == self.store.incarnation and seen.number > view.revision
+        if is_ahead and may_lag:
+            return
         if is_ahead and is_revert_reported(view):
             await self.store.barrier()  # the revision may be lost, and operators must get in
         else:
@@ -354,9 +400,8 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 class LocalEdge(Edge):
     """The `Edge` for the admin socket, which authenticates every request as `local-root`."""
 
-    async def _authenticate(self, request: Request, *, is_current: bool = True) -> Principal:  # noqa: ARG002
-        """Return the `local-root` principal, after catching up with the request's revision."""
-        await self.catch_up(request)
+    def _identify(self, request: Request, *, is_current: bool) -> Principal:  # noqa: ARG002
+        """Return the `local-root` principal."""
         self.store.view.cluster.check()  # no response can be given without the incarnation
         error_map.add_revision_header(request, self.revision)
         return LOCAL_ROOT

@@ -50,6 +50,8 @@ class Majority:
         self._reached.set()
         self._lost = asyncio.Event()
         self._blocks: set[asyncio.Timeout] = set()
+        self.is_in_doubt = False
+        """Whether the majority's confirmation is overdue, which is known long before `is_lost`."""
 
     @property
     def is_lost(self) -> bool:
@@ -132,6 +134,7 @@ class MajorityWatch:
         self._unconfirmed_s += TICK_S
         self._leaderless_s += TICK_S
         self._silent_s += TICK_S
+        self._majority.is_in_doubt = self._unconfirmed_s > TICK_S
         if self._silent_s >= SILENT_S:
             self._on_silence()
         limit_s = CUT_OFF_S if self._leaderless_s >= LEADERLESS_S else CUT_OFF_WITH_LEADER_S
@@ -146,6 +149,7 @@ class MajorityWatch:
                 await asyncio.sleep(RETRY_S)
                 continue
             self._unconfirmed_s = self._leaderless_s = self._silent_s = 0.0
+            self._majority.is_in_doubt = False
             if self._majority.is_lost:
                 log.info("store.majority_reached")
                 self._majority.record(is_lost=False)

@@ -219,8 +219,8 @@ MUTANTS: Final = (
             ),
             (
                 "cluster/api/edge.py",
-                "if managers.has_damage or len(states)",
-                "if False and len(states)",
+                "return managers.has_damage or len(states)",
+                "return False and len(states)",
             ),
         ),
         "leader-alone,partition-one-way,pause-engine",

@@ -16,12 +16,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from strongroom.cluster.api.edge import BRIEF_S, Edge
+from strongroom.cluster.api.error_map import REVISION_HEADER
 from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.features.sign_on.provider import Web
 from strongroom.cluster.manager.listeners import JOIN_RATE
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.https_client import request
+from strongroom.cluster.protocol.ids import Incarnation, Revision
 from tests.harness.clusters.running import TRUST_DOMAIN, parse_response
 from tests.harness.security.attacker import build_anonymous_credential, enrol_operator
 from tests.harness.servers.id_tokens import CLIENT_ID, SigningProvider, build_claims, sign_id_token
@@ -157,6 +159,52 @@ def test_manager_that_was_just_cut_off_refuses_reads_but_can_be_diagnosed(three)
         assert refused.body["code"] == "no_quorum"
         assert three.cluster.managers[0].api in refused.headers["strongroom-managers"]
         assert three.ask("GET", "/v1/status").status == 200
+
+
+@pytest.mark.parametrize("path", ["/v1/status", "/v1/managers"])
+def test_survivor_that_missed_the_clients_last_change_can_be_diagnosed(three, path):
+    def ask(path, revision):
+        return request(
+            [three.cluster.managers[1].api], "GET", path, headers={REVISION_HEADER: str(revision)},
+            context=three.cluster.operator.context(), trust_domain=TRUST_DOMAIN, timeout_s=60,
+        ).status  # fmt: skip
+
+    with three.cluster.members.cut_off("m2"):
+        seen = Revision.parse(three.write("POST", "/v1/secrets?name=db", b"value")["revision"])
+        assert ask(path, seen) == 200
+        assert ask("/v1/secrets", seen) == 503
+        # A manager that a recovery has left behind must not speak for the recovered cluster.
+        assert ask(path, Revision(Incarnation(seen.incarnation.counter + 1, "later"), 1)) == 503
+
+
+def test_survivor_that_does_not_know_the_operator_names_the_admin_socket(three):
+    with three.cluster.members.cut_off("m2"):
+        refused = three.ask("GET", "/v1/status", by=three.add_operator("ben", "admin")).body
+    assert refused["code"] == "no_quorum"
+    assert "`strongroom status --admin-socket`" in refused["message"]
+
+
+@pytest.mark.parametrize(("after_s", "code"), [(0, "outcome_unknown"), (2.1, "no_quorum")])
+def test_create_at_a_manager_that_is_cut_off_ends_as_soon_as_a_rotation(three, after_s, code):
+    def send(path):
+        began_s = three.cluster.members.loop.time()
+        return three.ask("POST", path, b"new"), three.cluster.members.loop.time() - began_s
+
+    three.write("POST", "/v1/secrets?name=db", b"value")
+    with three.cluster.members.cut_off("m2"):
+        time.sleep(after_s)
+        (created, create_s), (rotated, rotation_s) = three.run_together(
+            partial(send, "/v1/secrets?name=other"), partial(send, "/v1/secrets/db/versions")
+        )
+    assert rotated.body["code"] == "no_quorum"
+    assert create_s < rotation_s + 0.5
+    assert created.body["code"] == code
+    assert three.cluster.managers[0].api in created.headers["strongroom-managers"]
+
+
+def test_create_waits_for_slow_disks_while_the_majority_responds(three):
+    three.cluster.members.store.sync_s = 7
+    assert three.ask("POST", "/v1/secrets?name=db", b"value").status == 201
 
 
 def test_read_waits_out_an_election(three):
