@@ -74,8 +74,8 @@ class Config:
     """A command that prints the unlock key, such as `/usr/local/bin/unlock-key m1`. It runs without
     a shell, and is retried until the manager is unlocked."""
     hook_directory: Path | None = None
-    """The directory of the hooks, which change credentials at third parties. Without it, no hooks
-    are available."""
+    """The directory of hooks that are programs or HTTPS endpoints. Hooks for databases need none:
+    `hook add` stores them in the cluster."""
     hook_timeout_s: float = 30.0
     """Time limit for one call of a hook, in seconds."""
     audit_keep_days: int | None = None

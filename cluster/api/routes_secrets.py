@@ -14,6 +14,7 @@ from typing import cast
 from strongroom.cluster.api.edge import Edge, labels_of, long_poll
 from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.operations.configs import Configs
+from strongroom.cluster.control.operations.hooks import HookChecks
 from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.secrets import Secrets, SecretVersions
 from strongroom.cluster.control.pages import Paging
@@ -115,7 +116,7 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
 
 
 def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Router:
-    """Return the API routes for generated secrets, scheduled rotations and rotation hooks."""
+    """Return the API routes for generated secrets and scheduled rotations."""
     router = Router(edge)
 
     @router.write(api.generate_secret)
@@ -161,8 +162,14 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
 
     router.write(rotations.cancel_rotation)(scheduled.give_up)
     router.write(rotations.abandon_revocation)(scheduled.abandon_revocation)
-    router.read(hooks.list_hooks)(scheduled.hooks)
-    router.write(hooks.run_hook_test)(scheduled.test_hook)
+    return router
+
+
+def hook_routes(edge: Edge, checks: HookChecks) -> Router:
+    """Return the API routes that list and test hooks."""
+    router = Router(edge)
+    router.read(hooks.list_hooks)(checks.list_hooks)
+    router.write(hooks.run_hook_test)(checks.test)
     return router
 
 

@@ -238,6 +238,11 @@ class Action(StrEnum):
     This is restricted because a hook changes passwords in another system with the manager's rights.
     """
     HOOK_LIST = "hook.list", ADMIN, AUDITOR
+    HOOK_ADD = "hook.add", ROOT
+    """To store a hook. Not even an admin may, because a hook sends values to any address."""
+    HOOK_REMOVE = "hook.remove", ROOT
+    HOOK_TRY = "hook.try", MANAGER
+    """To have another manager test a hook that is about to be stored."""
     NODE_LIST = "node.list", ADMIN, AUDITOR, ROOT
     NODE_INSPECT = "node.inspect", ADMIN, AUDITOR, ROOT
     NODE_EXPOSURE = "node.exposure", ADMIN, AUDITOR, ROOT

@@ -6,10 +6,10 @@ interprets the file and talks to the database server is in a package under `clus
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Protocol
 
 from strongroom.cluster.hook.contract import HookCall, HookResult
+from strongroom.cluster.hook.description import Description
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
@@ -61,8 +61,8 @@ class DatabaseHook:
     role_server: RoleServer | None
 
 
-DatabaseHookReader = Callable[[Path, dict[str, str]], DatabaseHook]
-"""A function that builds a database hook from the path and fields of its TOML file.
+DatabaseHookReader = Callable[[Description], DatabaseHook]
+"""A function that builds a database hook from its description.
 
 The function raises HookFailed if a field is invalid.
 """

@@ -1,102 +1,107 @@
-"""Reads a hook's configuration file, `NAME.toml`, and the files that it refers to.
+"""A hook's *description*: the fields of its TOML file, and the files that those fields name.
 
-The code calls the TOML file the hook's *description*. All of these files must be writable only by
-root or the manager's user. Files with a key or a password must also be unreadable to other users.
-Relative paths are resolved against the directory of the TOML file.
+A description comes from the store (`hook add`) or from the hook directory. Only the latter refers
+to files on a manager's disk. Code that interprets a description cannot tell the two apart, because
+it asks for a file by the field that names it, and never sees a path.
 """
 
-import stat
 import tomllib
-from pathlib import Path
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from strongroom.cluster.hook.program import check_owned
-from strongroom.cluster.pki.ca_files import CA_FILE_BYTES, read_authorities
+from strongroom.cluster.pki.ca_files import read_authorities
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 from strongroom.cluster.protocol.text import decode_text, refuse_nul_bytes
 
-_FILE_BYTES: Final = 64 * 1024
-_OTHERS: Final = stat.S_IRGRP | stat.S_IROTH | stat.S_IXGRP | stat.S_IXOTH
+SUFFIX: Final = ".toml"
+CREDENTIALS: Final = ("password_file", "key_file")
+"""The fields whose files let anybody who reads them log in as the hook."""
+HTTPS: Final = "https"
 
 
-def read_fields(description: Path) -> dict[str, str]:
-    """Parse a hook's TOML configuration file. Raises HookFailed if it is invalid or unsafe."""
+@dataclass(frozen=True, slots=True)
+class Description:
+    """The settings of a built-in database hook or of an HTTPS endpoint.
+
+    Every method raises HookFailed if a field or a file is invalid.
+    """
+
+    name: str
+    """How messages refer to the description, such as `db.toml`."""
+    fields: Mapping[str, str]
+    read: Callable[[str], bytes]
+    """Returns the content of the file that a field, such as `ca_file`, names."""
+    refusal: str = ""
+    """Why the hook must not be called, although its settings may be valid."""
+
+    @property
+    def kind(self) -> str:
+        """The type of database, such as `postgresql`, or `https`."""
+        return self.fields.get("type", HTTPS)
+
+    def check_fields(self, needed: frozenset[str], optional: frozenset[str]) -> None:
+        """Check that no field is missing or unknown."""
+        missing = sorted(needed - self.fields.keys())
+        if missing or self.fields.keys() - needed - optional:
+            wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
+            page = (
+                "docs/how-to/hooks.md#rotate-a-database-password"
+                if "type" in self.fields
+                else "docs/how-to/hooks.md#https-endpoint"
+            )
+            raise HookFailed(f"{self.name} {wrong}; see {page}")
+
+    def read_password(self) -> str:
+        """Return the line in `password_file`."""
+        text = self._convert("password_file", decode_text)
+        line = text.removesuffix("\n").removesuffix("\r")
+        if not line or "\n" in line:
+            raise HookFailed("the hook's password_file holds the password alone, on one line")
+        return line
+
+    def read_authorities(self) -> str:
+        """Return the certificates in `ca_file` as PEM."""
+        return self._convert("ca_file", read_authorities)
+
+    def read_client_certificate(self) -> tuple[bytes, bytes]:
+        """Return the PEM in `certificate_file` and in `key_file`."""
+        chain, key = (self._convert(field, _as_pem) for field in ("certificate_file", "key_file"))
+        if b"ENCRYPTED" in key:
+            # OpenSSL would prompt for the passphrase on the terminal, and block.
+            raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")
+        return chain, key
+
+    def _convert[T](self, field: str, convert: Callable[[bytes, str], T]) -> T:
+        try:
+            return convert(self.read(field), f"the hook's {field}")
+        except InvalidRequest as error:
+            raise HookFailed(error.message) from None
+
+
+def parse_fields(content: bytes, name: str) -> dict[str, str]:
+    """Parse the content of the TOML file called `name`. Raises HookFailed."""
     try:
-        content = tomllib.loads(read_text(description, description.name))
+        fields = tomllib.loads(decode_text(content, name))
+    except InvalidRequest as error:
+        raise HookFailed(error.message) from None
     except ValueError, RecursionError:  # tomllib raises more than its own error
-        raise HookFailed(f"{description.name} is not TOML") from None
-    if not all(isinstance(value, str) and value.isprintable() for value in content.values()):
-        raise HookFailed(f"every field of {description.name} takes a string of one line")
+        raise HookFailed(f"{name} is not TOML") from None
+    check_lines(fields, name)
+    return fields
+
+
+def check_lines(fields: Mapping[str, object], name: str) -> None:
+    """Raise HookFailed unless every field is one line of text."""
+    if not all(isinstance(value, str) and value.isprintable() for value in fields.values()):
+        raise HookFailed(f"every field of {name} takes a string of one line")
+
+
+def list_files(fields: Mapping[str, str]) -> dict[str, str]:
+    """Return the fields that name a file."""
+    return {field: name for field, name in fields.items() if field.endswith("_file") and name}
+
+
+def _as_pem(content: bytes, what: str) -> bytes:
+    refuse_nul_bytes(content, what)
     return content
-
-
-def check_fields(
-    description: Path, fields: dict[str, str], needed: frozenset[str], optional: frozenset[str]
-) -> None:
-    """Raise HookFailed if a hook's TOML file has missing or unknown fields.
-
-    `description` is the file's path. `needed` and `optional` list the valid field names.
-    """
-    missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
-    if missing or unknown:
-        wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
-        page = (
-            "docs/how-to/hooks.md#rotate-a-database-password"
-            if "type" in fields
-            else "docs/how-to/hooks.md#https-endpoint"
-        )
-        raise HookFailed(f"{description.name} {wrong}; see {page}")
-
-
-def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
-    """Return the content of a file that a hook needs, such as a key.
-
-    The file must not exceed `limit` bytes. Only root and the manager's user may have write access.
-    With `private`, that also applies to read access. A violation raises HookFailed, with `what` as
-    the file's name in the message.
-    """
-    found = check_owned(path, what)
-    if private and found.st_mode & _OTHERS:
-        raise HookFailed(f"{what} is readable by others; run `chmod 0600` on it")
-    if found.st_size > limit:
-        raise HookFailed(f"{what} is too large; the limit is {limit // 1024} KiB")
-    try:
-        return path.read_bytes()
-    except OSError as error:
-        raise HookFailed(f"{what} cannot be read: {error.strerror}") from None
-
-
-def read_text(path: Path, what: str, *, private: bool = False) -> str:
-    """Return the text of a file that `read_file` accepts. Raises HookFailed."""
-    try:
-        return decode_text(read_file(path, what, private=private), path.name)
-    except InvalidRequest as error:
-        raise HookFailed(error.message) from None
-
-
-def read_ca_file(path: Path) -> str:
-    """Return the certificates in a hook's ca_file as PEM. Raises HookFailed."""
-    what = "the hook's ca_file"
-    try:
-        return read_authorities(read_file(path, what, limit=CA_FILE_BYTES), what)
-    except InvalidRequest as error:
-        raise HookFailed(error.message) from None
-
-
-def read_pem(path: Path, what: str, *, private: bool = False) -> bytes:
-    """Return a PEM file that `read_file` accepts, as bytes for OpenSSL. Raises HookFailed."""
-    content = read_file(path, what, private=private)
-    try:
-        refuse_nul_bytes(content, path.name)
-    except InvalidRequest as error:
-        raise HookFailed(error.message) from None
-    return content
-
-
-def read_key(path: Path) -> bytes:
-    """Return the content of a hook's key_file. Raises HookFailed."""
-    key = read_pem(path, "the hook's key_file", private=True)
-    if b"ENCRYPTED" in key:
-        # OpenSSL would prompt for the passphrase on the terminal, and block.
-        raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")
-    return key

@@ -9,18 +9,11 @@ import asyncio
 import re
 import ssl
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from strongroom.cluster.hook.contract import HookCall
-from strongroom.cluster.hook.description import (
-    check_fields,
-    read_ca_file,
-    read_fields,
-    read_key,
-    read_pem,
-)
+from strongroom.cluster.hook.description import Description
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed, OutcomeUnknown
@@ -41,10 +34,10 @@ class Endpoint:
     context: ssl.SSLContext
 
 
-def read_endpoint(description: Path) -> Endpoint:
+def read_endpoint(description: Description) -> Endpoint:
     """Load an HTTPS hook's settings from its TOML file. Raises HookFailed if they are invalid."""
-    fields = read_fields(description)
-    check_fields(description, fields, _FIELDS, frozenset())
+    fields = description.fields
+    description.check_fields(_FIELDS, frozenset())
     try:
         url = urlsplit(fields["url"])
         port = _HTTPS_PORT if url.port is None else url.port
@@ -58,7 +51,7 @@ def read_endpoint(description: Path) -> Endpoint:
         raise HookFailed("url of the hook reads https://HOST[:PORT]/PATH, without credentials")
     host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
     path = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    return Endpoint(f"{host}:{port}", path, _build_tls_context(description.parent, fields))
+    return Endpoint(f"{host}:{port}", path, _build_tls_context(description))
 
 
 async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
@@ -90,17 +83,17 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
         raise HookFailed(f"the hook answered with status {response.status}")
 
 
-def _build_tls_context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
-    """Build an HTTPS hook's TLS context from the CA, certificate and key files in `fields`.
-
-    Relative paths are resolved against `directory`.
-    """
-    context = tls_context(read_ca_file(directory / fields["ca_file"]))
+def _build_tls_context(description: Description) -> ssl.SSLContext:
+    context = tls_context(description.read_authorities())
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    chain = read_pem(directory / fields["certificate_file"], "the hook's certificate_file")
-    key = read_key(directory / fields["key_file"])
+    load_client_certificate(context, description)
+    return context
+
+
+def load_client_certificate(context: ssl.SSLContext, description: Description) -> None:
+    """Make `context` present the hook's client certificate. Raises HookFailed."""
+    chain, key = description.read_client_certificate()
     try:
         load_chain(context, chain, key)
     except ClusterError:
         raise HookFailed("the hook's certificate_file and key_file do not fit together") from None
-    return context

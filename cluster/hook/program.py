@@ -29,6 +29,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"
+_PACKAGES: Final = {"psql": "postgresql-client", "mariadb": "mariadb-client"}
+"""Debian's package for each database client."""
 OUTPUT_BYTES: Final = 2_000
 """The maximum amount of a program's output that `run_on_file` saves. It saves the end."""
 
@@ -55,7 +57,9 @@ async def run_client(
     """
     path = shutil.which(program, path=launch.PATH)
     if path is None:
-        raise HookFailed(f"this manager has no program {program}; install the database's client")
+        raise HookFailed(
+            f"this manager has no program {program}; install the package {_PACKAGES[program]}"
+        )
     with ExitStack() as stack:
         descriptors = []
         for name, content in files.items():

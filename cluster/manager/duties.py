@@ -35,7 +35,7 @@ from strongroom.cluster.control.operations import upgrade
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine import interface
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.keys.root_key import RootKeyDuty, RootKeyShares
 from strongroom.cluster.protocol.errors import ClusterError
@@ -77,7 +77,7 @@ class Duties:
     manager_id: ManagerId
     trim: AuditTrim | None = None
     """Trims the audit log; None if there is no directory to export the old entries to."""
-    hooks: HookDirectory = field(default_factory=HookDirectory)
+    hooks: Hooks = field(default_factory=Hooks)
     entropy: Entropy = field(default_factory=Entropy)
     root_key_shares: RootKeyShares | None = None
     """The component that passes a new root key to the other managers during its rotation.

@@ -22,11 +22,12 @@ from strongroom.cluster.control.operations.tokens import Tokens
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.requests import Requests
+from strongroom.cluster.control.rules.stored_hooks import StoredHooks
 from strongroom.cluster.dispatcher.issue import Issue
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.dispatcher.sessions import SessionParts
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import ManagerId
@@ -55,7 +56,7 @@ class UseCases:
     exposure: Exposure
     evictions: Evictions
     scheduled: Scheduled
-    hooks: HookDirectory
+    hooks: Hooks
     tokens: Tokens
     operators: Operators
     keys: Keys
@@ -79,7 +80,7 @@ class UseCases:
         entropy: Entropy,
         *,
         admits_managers: bool,
-        hooks: HookDirectory | None = None,
+        hooks: Hooks | None = None,
     ) -> Self:
         """Create all objects that implement API operations on the open `store`.
 
@@ -90,7 +91,8 @@ class UseCases:
         refusals = Refusals(clock)
         requests = Requests(store, clock, refusals)
         nodes = Nodes(requests)
-        hooks = hooks or HookDirectory()
+        hooks = hooks or Hooks()
+        hooks.stored = StoredHooks(store.view)
         scheduled = Scheduled(requests, entropy, hooks)
         issuer = Issuer(clock, entropy)
         enrolment = Enrolment(requests, entropy, issuer)

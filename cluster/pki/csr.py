@@ -26,8 +26,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.asymmetric.types import (
-    CertificatePublicKeyTypes,
     PrivateKeyTypes,
+    PublicKeyTypes,
 )
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
@@ -122,7 +122,7 @@ def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
     return public_key
 
 
-def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
+def public_key_digest(public_key: PublicKeyTypes) -> str:
     """Return the digest by which the store identifies `public_key`.
 
     This is the SHA-256 of the key's DER encoding (SubjectPublicKeyInfo), in hex.
@@ -131,6 +131,11 @@ def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     return hashlib.sha256(spki).hexdigest()
+
+
+def private_key_digest(pem: bytes) -> str:
+    """Return the `public_key_digest` of a valid, unencrypted private key of any type."""
+    return public_key_digest(serialization.load_pem_private_key(pem, password=None).public_key())
 
 
 def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:

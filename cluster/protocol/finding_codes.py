@@ -65,6 +65,8 @@ class Code(StrEnum):
     SCHEDULE_SUSPENDED = auto()
     REVOCATION_OWED = auto()
     OTHER_PASSWORDS_ACCEPTED = auto()
+    HOOK_PASSWORD_ON_DISK = auto()
+    HOOK_WAITS = auto()
     PRIMARY_REVOKED = auto()
     PINNED_VERSION_REVOKED = auto()
     PINNED_VERSION_LEAKED = auto()

@@ -37,7 +37,7 @@ from strongroom.cluster.engine.interface import Engine, Put
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import errors, ids
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.envelope import open_record
+from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store import steps
 from strongroom.cluster.store.barrier import Barrier, OwnCommits
@@ -49,8 +49,8 @@ from strongroom.cluster.store.key_epochs import KEYRING_KEY, KeyringCell
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, ManagerState
-from strongroom.cluster.store.records.codec import decode
-from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.codec import decode, encode
+from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
 from strongroom.cluster.store.tables import SealedRow
 from strongroom.cluster.store.view import KEYRING, View
@@ -69,6 +69,8 @@ FREE_ATTEMPTS: Final = 2
 If they all conflict, further attempts take a lock, so that the competing writers on this manager
 take turns.
 """
+_DRAFT: Final = "draft-"
+"""Begins the kind under which a draft is sealed, so that it cannot pass for a stored record."""
 
 
 class SealedStore:
@@ -342,6 +344,25 @@ class SealedStore:
         if not isinstance(record, SecretValueRecord):
             raise errors.InvariantViolation("a secret value decoded to another kind of record")
         return record
+
+    def seal_draft(self, record: Record) -> bytes:
+        """Seal a record that is not stored yet, so that only this store's managers can read it."""
+        kind = _DRAFT + record.kind.value
+        return seal_record(
+            self.keyring,
+            kind=kind,
+            engine_key=self.engine_key(kind, record.id),
+            generation=1,
+            plaintext=encode(record),
+            entropy=self._entropy,
+        )
+
+    def open_draft(self, kind: Kind, record_id: str, sealed: bytes) -> Record:
+        """Return the record that a manager has passed to `seal_draft`. Raises OpenFailed."""
+        draft = _DRAFT + kind.value
+        key = self.engine_key(draft, record_id)
+        opened = open_record(self.keyring, kind=draft, engine_key=key, sealed=sealed)
+        return decode(kind, opened.plaintext)
 
     def _report_damaged_value(self, what: str, key: bytes) -> errors.IntegrityError:
         """Mark the secret value stored under `key` as damaged, and return the error to raise.

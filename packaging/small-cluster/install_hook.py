@@ -21,7 +21,7 @@ from typing import Final
 
 from strongroom.cluster.features.hook_programs.postgresql_statements import make_verifier
 from strongroom.cluster.features.hook_programs.server import MANUAL, ONE_ROLE, Server, read_server
-from strongroom.cluster.hook.description import read_fields
+from strongroom.cluster.hook.directory import load_description
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed
@@ -65,7 +65,7 @@ def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
     with tempfile.TemporaryDirectory() as directory:
         copy = Path(directory, description.name)
         copy.write_bytes(files[description.name])
-        fields = read_fields(copy)
+        fields = load_description(copy).fields
         if "type" not in fields:
             raise HookFailed(f"{description.name} lacks type; see {MANUAL}")
         for field, name in fields.items():
@@ -79,7 +79,7 @@ def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
             else:
                 files[name] = source.read_bytes()
             copy.with_name(name).write_bytes(files[name])
-        server = read_server(copy, fields)
+        server = read_server(load_description(copy))
     check_name(server.secret)
     return server, files, generated
 

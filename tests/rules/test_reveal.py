@@ -57,6 +57,8 @@ MAY_REVEAL = {
         "tells the hook's own password from the account's others"
     ),
     "cluster/features/hook_programs/redis_client.py": "logs the hook in",
+    "cluster/control/rules/stored_hooks.py": "gives a stored hook its password and key",
+    "cluster/features/hook_programs/storing.py": "reuses a stored password; sends a sealed hook",
     "cluster/features/hook_programs/server.py": (
         "derives from a new password what a database stores of it"
     ),
@@ -105,8 +107,8 @@ MAY_TAKE = {
         "control/duties/hook_calls.py": "gives a hook the old and the new credential",
         "control/operations/configs.py": "answers a config, which may be read back",
         "control/operations/exposed_values.py": "stores the digest of a value that was exposed",
+        "control/operations/hooks.py": "gives a database hook its login, for a test",
         "control/operations/repeated_values.py": "compares a new value with the current one",
-        "control/operations/scheduled.py": "gives a database hook its login, for a test",
         "dispatcher/issue.py": "answers a node that asks for a secret of its own task",
         "dispatcher/sessions.py": "sends a node the files of its tasks",
         "features/hook_programs/lost_credentials.py": "finds the database roles that are in use",
@@ -137,6 +139,7 @@ MAY_TAKE = {
         "store/batch.py": "seals the record",
         "store/batcher.py": "seals links of the audit",
         "store/key_epochs.py": "seals the record with a new key",
+        "store/sealed_store.py": "seals a draft for another manager",
     },
     "the keyring": {
         "backup/creating.py": "seals a backup",

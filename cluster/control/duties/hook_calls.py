@@ -9,8 +9,8 @@ import structlog
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
 from strongroom.cluster.control.rules.rotations.revocations import active_versions
 from strongroom.cluster.control.rules.secrets import versions
-from strongroom.cluster.hook.contract import OWN_HOOKS, Credential, HookAction, HookCall
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.secrets import HookCheck, Revoked, SecretRecord
@@ -50,7 +50,7 @@ class HookCaller:
     """Calls hooks on the manager that runs the rotation duty."""
 
     holder: DutyHolder
-    hooks: HookDirectory
+    hooks: Hooks
 
     async def call(self, secret: SecretRecord, request: CallRequest) -> CallOutcome:
         """Call a secret's hook, and return the outcome.
@@ -77,7 +77,7 @@ class HookCaller:
         finally:
             _wipe(call.new, call.previous, *call.active)
         check = HookCheck(result.checked, result.not_checked_reason)
-        if not self._is_database_hook(request.hook):
+        if not self.hooks.is_built_in(request.hook):
             check = HookCheck(checked=False, reason=CUSTOM_HOOK)
         revoked = Revoked(self.holder.clock.now_s(), check, result.open_sessions)
         return CallOutcome(check, revoked, result.other_passwords)
@@ -120,14 +120,6 @@ class HookCaller:
         version = versions.find(secret, number)
         is_revoked = version is not None and version.revoked is not None
         return Credential(number, value, is_revoked)
-
-    def _is_database_hook(self, name: str) -> bool:
-        with suppress(HookFailed):
-            return any(
-                listed == name and kind and kind not in OWN_HOOKS
-                for listed, kind, _ in self.hooks.listed()
-            )
-        return False
 
 
 def _wipe(*credentials: Credential) -> None:

@@ -1,4 +1,5 @@
-"""`strongroom hook`: lists and tests hooks.
+"""`strongroom hook`: adds, lists, tests and removes hooks.
 
-This feature is not needed to run hooks, and needs no other feature.
+This feature is not needed to run hooks. It imports no other feature, but `add` and `rm` need
+managers with `hook_programs`.
 """

@@ -23,7 +23,7 @@ from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.hook.database import RoleServer, describe_stray_role
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.api import lost as api
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, NotFound, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, VersionNumber
@@ -41,7 +41,7 @@ class LostCredentials:
     """Lists and revokes the PostgreSQL roles of secret versions that a restored backup lacks."""
 
     requests: Requests
-    hooks: HookDirectory
+    hooks: Hooks
     reports: LostReports
     lost: LostVersions
 

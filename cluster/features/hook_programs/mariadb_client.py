@@ -109,7 +109,8 @@ async def _run(
         tls = ["--ssl-ca={ca}", "--ssl-verify-server-cert"]
     if server.client_certificate is not None:
         chain, key = server.client_certificate
-        tls += [f"--ssl-cert={chain}", f"--ssl-key={key}"]
+        files |= {"chain": chain, "key": key.reveal()}
+        tls += ["--ssl-cert={chain}", "--ssl-key={key}"]
     arguments = ["--defaults-file={login}", "--batch", "--raw", "--skip-column-names"]
     arguments += [*options, *place, *tls]
     return await run_client("mariadb", arguments, script.encode(), timeout_s, files)

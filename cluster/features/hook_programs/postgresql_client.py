@@ -138,7 +138,8 @@ async def _run(
         settings |= {"sslmode": "verify-full", "sslrootcert": "{ca}"}
     if server.client_certificate is not None:
         chain, key = server.client_certificate
-        settings |= {"sslcert": str(chain), "sslkey": str(key)}
+        files |= {"chain": chain, "key": key.reveal()}
+        settings |= {"sslcert": "{chain}", "sslkey": "{key}"}
     connection = " ".join(f"{name}={_quote(value)}" for name, value in settings.items())
     arguments = ["-X", "-q", "-w", "-A", "-t", "-F", "\t", "-v", "ON_ERROR_STOP=1", connection]
     return await run_client("psql", arguments, script.encode(), timeout_s, files)

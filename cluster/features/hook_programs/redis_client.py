@@ -9,6 +9,7 @@ from typing import Final
 from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
 from strongroom.cluster.pki.ca_files import tls_context
+from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol.errors import HookFailed
 
 _STRING_BYTES: Final = 16 * 1024 * 1024
@@ -121,7 +122,8 @@ async def _connect(server: Server) -> tuple[asyncio.StreamReader, asyncio.Stream
     if server.authorities is not None:
         context = tls_context(server.authorities)
         if server.client_certificate is not None:
-            context.load_cert_chain(*server.client_certificate)
+            chain, key = server.client_certificate
+            load_chain(context, chain, key.reveal())
     return await asyncio.open_connection(server.host, server.port, ssl=context)
 
 

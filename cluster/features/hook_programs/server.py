@@ -14,17 +14,11 @@ import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.hook.contract import Credential, HookCall
-from strongroom.cluster.hook.description import (
-    check_fields,
-    read_ca_file,
-    read_key,
-    read_pem,
-    read_text,
-)
+from strongroom.cluster.hook.description import Description
+from strongroom.cluster.hook.endpoint import load_client_certificate
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -75,8 +69,8 @@ class Server:
     account: str
     secret: str
     """The name of the only secret that this hook may rotate."""
-    client_certificate: tuple[Path, Path] | None = None
-    """The paths of the hook's TLS client certificate and private key."""
+    client_certificate: tuple[bytes, SecretBytes] | None = None
+    """The hook's TLS client certificate and private key, as PEM."""
     database: str = ""
     """The PostgreSQL database for test logins, or "" to let the hook choose."""
     allowed: frozenset[str] = frozenset()
@@ -98,18 +92,13 @@ class Server:
         return self.host.startswith("/")
 
 
-def read_server(description: Path, fields: dict[str, str]) -> Server:
-    """Validate a database hook's settings, and return them as a `Server`.
-
-    `description` is the path of the hook's configuration file, and `fields` is its parsed content.
-    Raises HookFailed if a setting is invalid.
-    """
+def read_server(description: Description) -> Server:
+    """Validate a database hook's settings. Raises HookFailed if one is invalid."""
+    fields = description.fields
     if fields["type"] not in PORTS:
         hint = f"; {NO_MYSQL}" if fields["type"].lower() == "mysql" else ""
         raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}{hint}")
-    check_fields(
-        description, fields, _NEEDED, _OPTIONAL.union(_OPTIONAL_BY_TYPE.get(fields["type"], ()))
-    )
+    description.check_fields(_NEEDED, _OPTIONAL.union(_OPTIONAL_BY_TYPE.get(fields["type"], ())))
     for field in ("user", "account"):
         if not _NAME.fullmatch(fields[field]):
             raise HookFailed(f"{field} of {description.name} takes letters, digits and . _ % : / -")
@@ -129,11 +118,11 @@ def read_server(description: Path, fields: dict[str, str]) -> Server:
         host,
         port,
         fields["user"],
-        _password(description.parent, fields),
-        _read_authorities(description, fields, host),
+        SecretBytes(description.read_password().encode()) if "password_file" in fields else None,
+        _read_authorities(description, host),
         fields["account"],
         fields["secret"],
-        _read_client_certificate(description, fields),
+        _read_client_certificate(description),
         fields.get("database", ""),
         frozenset(field for field in _PERMISSIONS if fields.get(field) == "allow"),
     )
@@ -211,27 +200,16 @@ def _address(text: str, port: int) -> tuple[str, int]:
     return host.strip("[]"), int(number)
 
 
-def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
-    if "password_file" not in fields:
-        return None
-    what = "the hook's password_file"
-    text = read_text(directory / fields["password_file"], what, private=True)
-    line = text.removesuffix("\n").removesuffix("\r")
-    if not line or "\n" in line:
-        raise HookFailed(f"{what} holds the password alone, on one line")
-    return SecretBytes(line.encode())
-
-
-def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
+def _read_authorities(description: Description, host: str) -> str | None:
     """Read the CA certificates that the hook's `ca_file` setting names, and return them as PEM.
 
     Returns None if the hook should connect without TLS. That is the default only for a local
     `host`. For a remote host, a missing `ca_file` raises HookFailed, and `ca_file = ""` turns TLS
     off.
     """
-    if fields.get("ca_file"):
-        return read_ca_file(description.parent / fields["ca_file"])
-    if "ca_file" not in fields and not _is_local(host):
+    if description.fields.get("ca_file"):
+        return description.read_authorities()
+    if "ca_file" not in description.fields and not _is_local(host):
         raise HookFailed(
             f"{description.name} lacks ca_file, the authority of the server's certificate; "
             '"" connects without TLS'
@@ -239,7 +217,8 @@ def _read_authorities(description: Path, fields: dict[str, str], host: str) -> s
     return None
 
 
-def _read_client_certificate(description: Path, fields: dict[str, str]) -> tuple[Path, Path] | None:
+def _read_client_certificate(description: Description) -> tuple[bytes, SecretBytes] | None:
+    fields = description.fields
     if "certificate_file" not in fields and "key_file" not in fields:
         return None
     if not all(fields.get(field) for field in ("certificate_file", "key_file", "ca_file")):
@@ -247,14 +226,9 @@ def _read_client_certificate(description: Path, fields: dict[str, str]) -> tuple
             f"a client certificate in {description.name} needs certificate_file, key_file and "
             "ca_file"
         )
-    chain, key = (description.parent / fields[name] for name in ("certificate_file", "key_file"))
-    read_pem(chain, "the hook's certificate_file")
-    read_key(key)
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, key)
-    except OSError:
-        raise HookFailed("the hook's certificate_file and key_file do not fit together") from None
-    return chain, key
+    load_client_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), description)
+    chain, key = description.read_client_certificate()
+    return chain, SecretBytes(key)
 
 
 def _is_local(host: str) -> bool:

@@ -10,6 +10,7 @@ manager TLS key, and invalidates the old certificates. The option adds these cha
 - The new unlock key replaces all unlock keys and recovery keys.
 - Join tokens and stored API responses are dropped.
 - Secret versions are marked as exposed, and digests of their values are recorded.
+- Stored hooks are marked as exposed, and wait until they are added again.
 
 The changes are made while the backup is read, so the new store never uses an old key.
 
@@ -56,6 +57,7 @@ from strongroom.cluster.store.records.cluster import (
 )
 from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
+from strongroom.cluster.store.records.hooks import HookRecord
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NameRecord, NodeRecord
 
@@ -238,6 +240,8 @@ class RekeyedBackup(OpenBackup):
                 yield replace(record, exposed_at=self.now_s)
             case ExposedValueRecord():
                 yield replace(record, digest=self.survey.digests.get(record.id, record.digest))
+            case HookRecord():
+                yield replace(record, is_exposed=True)
             case NodeRecord(revoked_at=None):
                 yield replace(record, serials=(), public_keys=(), not_after=0.0, join=None)
             case ManagerRecord():

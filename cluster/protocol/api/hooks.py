@@ -13,15 +13,17 @@ class LoginGap(TypedDict):
 
 
 class Hook(TypedDict):
-    """A hook that is installed on a manager. `problem` says what is wrong with it, if anything."""
+    """A hook that a manager can call. `problem` says what is wrong with it, if anything."""
 
     name: str
     kind: str
     problem: str
+    stored: NotRequired[dict[str, str]]
+    """The fields of the description, if `hook add` has stored the hook."""
 
 
 class HookList(TypedDict):
-    """The hooks installed on the manager that handled the request."""
+    """The stored hooks, and those in the directory of the manager that handled the request."""
 
     hooks: list[Hook]
 
@@ -33,7 +35,7 @@ class HookTarget(Written):
     secret: str
 
 
-class HookTested(HookTarget, LoginGap):
+class HookOutcome(LoginGap):
     """The result of a hook's test."""
 
     problem: str
@@ -42,6 +44,10 @@ class HookTested(HookTarget, LoginGap):
     """Why the hook's test did not attempt to log in to the third party."""
     warning: NotRequired[str]
     """How the hook's current settings could cause harm in a rotation; normally empty."""
+
+
+class HookTested(HookTarget, HookOutcome):
+    """A hook, and the result of its test."""
 
 
 @operation("GET", "/v1/hooks")

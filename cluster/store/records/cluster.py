@@ -420,3 +420,5 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The id of the unlock key with which the manager unlocks itself automatically, if any."""
     created_by: str = ""
     """The operator who created the manager's join token."""
+    hook_files: dict[str, str] = msgspec.field(default_factory=dict)
+    """The files on the manager's disk with a hook's password or key, and their descriptions."""

@@ -66,6 +66,7 @@ class Kind(StrEnum):
     SIGNING_POLICY = "signing-policy", _REUSES_IDS
     DEPARTURE = "departure"
     FAILED_LOGINS = "failed-logins", _REUSES_IDS
+    HOOK = "hook", _REUSES_IDS
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ from strongroom.cluster.hook.contract import (
     HookCall,
     HookResult,
 )
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 
 
@@ -27,8 +27,8 @@ class RecordedCall:
 
 
 @dataclass
-class CredentialIssuer(HookDirectory):
-    """A fake `HookDirectory` with one rotation hook, which tracks calls and valid credentials."""
+class CredentialIssuer(Hooks):
+    """A fake `Hooks` with one rotation hook, which tracks calls and valid credentials."""
 
     accepted: set[bytes] = field(default_factory=set)
     calls: list[RecordedCall] = field(default_factory=list)
@@ -50,6 +50,9 @@ class CredentialIssuer(HookDirectory):
         """Raise HookFailed if the test has listed the rotation hook `name` in `self.unknown`."""
         if name in self.unknown:
             raise HookFailed(f"there is no hook {name!r} in this manager's hook directory")
+
+    def find_kind(self, name: str) -> str:
+        return self.kind if name == "party" else ""
 
     def listed(self) -> list[tuple[str, str, str]]:
         """List this fake's only rotation hook, which is named `party`."""

@@ -4,7 +4,7 @@ import shutil
 import time
 from unittest import mock
 
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.lab.tasks.results import Class
 from tests.harness.clients.signing import SshSigner, make_digest
@@ -66,8 +66,8 @@ def lose_quorum(site):
 def install_hook(site):
     party = CredentialIssuer()
     party.accepted.add(b"one")
-    for method in ("check", "listed", "call", "test"):
-        site.stack.enter_context(mock.patch.object(HookDirectory, method, getattr(party, method)))
+    for method in ("check", "find_kind", "listed", "call", "test"):
+        site.stack.enter_context(mock.patch.object(Hooks, method, getattr(party, method)))
 
 
 def create_signing_key(site):

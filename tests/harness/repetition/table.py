@@ -13,6 +13,7 @@ _SLOWLY = "--update-parallelism 1 --update-delay 1h --detach"
 _RESTORE = "backup restore saved --engine etcd --unlock-key-file unlock.key {here}"
 _NEW_VALUE = ("secret rotate",)
 _RENEW = ("operator renew",)
+_CACHE_HOOK = 'type="redis"\naddress="localhost"\nuser="a"\naccount="b"\nsecret="c"'
 _HAS_CLUSTER = "already belongs to a cluster|has been initialised"
 
 SIMULATED = {
@@ -33,6 +34,9 @@ SIMULATED = {
         Unchanged("secret update key --generate password --rotate-every 30d --hook party"),
         ActsAgain("secret rotate key --generate"),
         Unchanged("secret update key --no-rotate-every --no-hook"),
+        steps.write_file("cache.toml", _CACHE_HOOK),
+        Unchanged("hook add cache.toml --untested {here}"),
+        Refused("hook rm cache {here}", "no hook 'cache' is stored", advice=("hook ls",)),
         Unchanged("secret update key --expires 2099-01-01T00:00:00Z"),
         ActsAgain("secret update key --expires 30d"),  # it counts from now
         Unchanged("secret prune db --keep 0"),

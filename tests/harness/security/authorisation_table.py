@@ -253,6 +253,10 @@ TABLE = (
     Row("POST", "/v1/lost-credentials/revoke", "admin", "", {"credential": "none"}),
     Row("GET", "/v1/backup", "backup admin"),
     Row("POST", "/v1/backup/stored", "backup admin", "", {"keys": "0"}),
+    Row(
+        "POST", "/v1/stored-hooks/{name}/trial", "manager", "/v1/stored-hooks/db/trial",
+        {"sealed": "dg=="},
+    ),
     Row("GET", "/v1/audit-exports", "manager"),
     Row("GET", "/v1/audit-exports/{name}", "manager", "/v1/audit-exports/no-such-file"),
     Row("GET", "/v1/recovery-keys", READERS),

@@ -13,7 +13,7 @@ import pytest
 
 from strongroom.cluster.features.hook_programs.manager import read_database_hook
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall, HookResult
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.clusters.running import wait_until
@@ -26,7 +26,7 @@ SEEMS_REMOTE = "127.1"
 _PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
 
 
-def write_hook_config(directory: Path, **fields: str) -> HookDirectory:
+def write_hook_config(directory: Path, **fields: str) -> Hooks:
     """Write the configuration and password files of rotation hook `db`; return their directory."""
     directory.mkdir(mode=0o755, exist_ok=True)
     content = {"password_file": "db.password", "secret": SECRET, **fields}
@@ -34,7 +34,7 @@ def write_hook_config(directory: Path, **fields: str) -> HookDirectory:
     (directory / "db.toml").write_text("\n".join(lines))
     (directory / "db.password").write_text(f"{HOOK_PASSWORD}\n")
     (directory / "db.password").chmod(0o600)
-    return HookDirectory(directory, timeout_s=60.0, read_database_hook=read_database_hook)
+    return Hooks(directory, timeout_s=60.0, read_database_hook=read_database_hook)
 
 
 def build_hook_credential(number: int, value: str) -> Credential:
@@ -43,7 +43,7 @@ def build_hook_credential(number: int, value: str) -> Credential:
 
 
 async def call_db_hook(
-    hooks: HookDirectory,
+    hooks: Hooks,
     action: HookAction,
     new: str,
     old: str,
@@ -62,7 +62,7 @@ async def call_db_hook(
     return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
 
 
-async def run_hook_test(hooks: HookDirectory, current: str | None = None) -> HookResult:
+async def run_hook_test(hooks: Hooks, current: str | None = None) -> HookResult:
     """Run the hook `db`'s self-test as `hook test` does, optionally with a current value."""
     return await hooks.test(
         "db", "t" * 26, SECRET, build_hook_credential(1, current) if current else None

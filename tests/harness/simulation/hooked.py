@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
@@ -45,8 +45,8 @@ class HookedCluster:
 def site(monkeypatch):
     party = CredentialIssuer()
     # The simulation does not wait for child processes, so the third party is in memory.
-    for method in ("check", "listed", "call", "test"):
-        monkeypatch.setattr(HookDirectory, method, getattr(party, method))
+    for method in ("check", "find_kind", "listed", "call", "test"):
+        monkeypatch.setattr(Hooks, method, getattr(party, method))
     # OpenSSL reads the real date, so the calendar can move by up to these hours.
     with simulated_cluster(agents=1, start_s=time.time() - 20 * HOUR_S) as cluster:
         yield HookedCluster(cluster, party)

@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.programs.monitoring.health import Finding
 from strongroom.agent.programs.monitoring.health_checks import HealthChecks
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.verdicts import CRASH_AFTER_S, NEW, OLD, ChangeTrial, Row
 from tests.harness.fakes.hooks import CredentialIssuer
@@ -27,8 +27,8 @@ class SimulatedTrial(ChangeTrial):
         self.cluster, self.party, self.program = cluster, CredentialIssuer(), None
         self.party.accepted.add(OLD.encode())
         self.node_ahead_s = 0
-        for method in ("check", "listed", "call", "test"):
-            monkeypatch.setattr(HookDirectory, method, getattr(self.party, method))
+        for method in ("check", "find_kind", "listed", "call", "test"):
+            monkeypatch.setattr(Hooks, method, getattr(self.party, method))
         monkeypatch.setattr(HealthChecks, "_check", self._check)
 
     async def _check(self, _basis):

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from unittest import mock
 
 from strongroom.cluster.hook.contract import HookAction
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.manager.storage import engine_start
 from tests.harness.clusters.command_line import CommandResult
 from tests.harness.fakes.hooks import CredentialIssuer
@@ -178,9 +178,10 @@ class Shell:
         self._issuer.refuses = set(map(HookAction, actions))
         # The simulation does not wait for child processes, so the hook cannot be a program.
         methods = {
-            name: getattr(self._issuer, name) for name in ("check", "listed", "call", "test")
+            name: getattr(self._issuer, name)
+            for name in ("check", "find_kind", "listed", "call", "test")
         }
-        self._cleanup.enter_context(mock.patch.multiple(HookDirectory, **methods))
+        self._cleanup.enter_context(mock.patch.multiple(Hooks, **methods))
 
     def do_sleep(self, seconds: str) -> None:
         """`sleep SECONDS` lets the cluster run for that much simulated time."""

@@ -46,6 +46,7 @@ NOT_CALLED = {
     # operation: why not
     "read_archive": "needs a trimmed audit; see tests/unit/features/audit_reports/test_routes.py",
     "revoke_lost_credential": "needs a PostgreSQL role that was created after the backup",
+    "try_new_hook": "only a manager can seal its body; see test_stored_hooks.py",
 }
 HOOKS = {"party": "! grep -q '\"retire\"'", "down": "exit 1"}
 """Hook scripts by name: `party` fails only to revoke, and `down` always fails."""
@@ -281,6 +282,10 @@ def change_managers(cluster: RunningCluster) -> None:
     cluster.ok("DELETE", "/v1/managers/joining")
     second = cluster.add_manager()
     cluster.join_manager(second)
+    fields = {"type": "redis", "address": "::1", "user": "a", "account": "b", "secret": "c"}
+    draft = {"fields": fields, "files": {}, "untested": True}
+    first.admin("PUT", "/v1/stored-hooks/cache", draft)
+    first.admin("DELETE", "/v1/stored-hooks/cache")
     cluster.ok("POST", "/v1/authorities/workload/rotate")
     cluster.ok("GET", "/v1/authorities")
     first.admin(

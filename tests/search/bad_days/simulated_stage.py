@@ -11,7 +11,7 @@ from unittest import mock
 from strongroom.agent.programs.monitoring import health
 from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.agent.programs.starts import State
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.api.status import Finding
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.simulation.network import MEMBER
@@ -157,12 +157,12 @@ class SimulatedStage(Stage):
 
 @contextlib.contextmanager
 def open_simulated_stage(setup: Setup) -> Iterator[Stage]:
-    def has_one_password(_directory: HookDirectory, name: str) -> bool:
+    def has_one_password(_directory: Hooks, name: str) -> bool:
         return stage.database.has_one_password(name)
 
     with (
         # First, because a manager binds this method when it starts.
-        mock.patch.object(HookDirectory, "has_one_password", has_one_password),
+        mock.patch.object(Hooks, "has_one_password", has_one_password),
         # OpenSSL reads the real date, so the calendar needs room to move forward.
         simulated_cluster(agents=setup.nodes, start_s=time.time() - 5 * PERIOD_S) as cluster,
     ):
@@ -171,7 +171,7 @@ def open_simulated_stage(setup: Setup) -> Iterator[Stage]:
         methods = ("check", "listed", "call", "test")
         hook = {name: getattr(stage.database, name) for name in methods}
         with (
-            mock.patch.multiple(HookDirectory, **hook),
+            mock.patch.multiple(Hooks, **hook),
             mock.patch.object(HealthChecks, "_check", stage.check_health),
         ):
             stage.deploy()

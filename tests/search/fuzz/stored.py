@@ -29,7 +29,8 @@ from strongroom.cluster.client.output import ExitCode
 from strongroom.cluster.control.rules.conversions.parked_rights import ParkedKeys, decode_parked
 from strongroom.cluster.features.hook_programs.manager import read_database_hook
 from strongroom.cluster.features.hook_programs.server import PORTS
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.directory import load_description
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import OpenFailed
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
@@ -167,6 +168,10 @@ class HostileVolume:
 
 def _fuzz_manifest(data: bytes) -> None:
     read_manifest(cast("ServiceMount", HostileVolume(data)))
+
+
+def _fuzz_hook_description(path: Path) -> None:
+    Hooks(read_database_hook=read_database_hook).interpret(load_description(path))
 
 
 def _fuzz_agent_settings(path: Path) -> None:
@@ -313,7 +318,7 @@ TARGETS: Final = (
     ),
     Target(
         "hook-description",
-        feed_file(HookDirectory(read_database_hook=read_database_hook).read_description),
+        feed_file(_fuzz_hook_description),
         (_HOOK_TOML, _SERVER_TOML),
         # The reader imports `server` at first use, which would be too late to instrument it.
         words=(*_TOML_WORDS, *(name.encode() for name in PORTS)),

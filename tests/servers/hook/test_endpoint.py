@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.directory import load_description
 from strongroom.cluster.hook.endpoint import post, read_endpoint
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -44,7 +45,7 @@ class HookServer:
         time.sleep(self.delay_s)
         return self.status
 
-    def write_hook(self, **fields: str) -> HookDirectory:
+    def write_hook(self, **fields: str) -> Hooks:
         """Configure a rotation hook that calls this server, and return the directory of hooks.
         Keyword arguments override settings in the hook's TOML file.
         """
@@ -58,7 +59,7 @@ class HookServer:
         }
         lines = [f'{name} = "{text}"' for name, text in content.items() if text]
         (self.directory / "party.toml").write_text("\n".join(lines))
-        return HookDirectory(self.directory, timeout_s=5.0)
+        return Hooks(self.directory, timeout_s=5.0)
 
 
 @pytest.fixture
@@ -71,7 +72,7 @@ def server(tmp_path: Path) -> Iterator[HookServer]:
         yield server
 
 
-async def call_expecting_failure(hooks: HookDirectory) -> str:
+async def call_expecting_failure(hooks: Hooks) -> str:
     with pytest.raises(HookFailed) as failed:
         await hooks.call("party", CALL)
     return failed.value.message
@@ -100,7 +101,7 @@ async def test_status_outside_2xx_fails_hook_call(server: HookServer, status: in
 async def test_call_to_hanging_endpoint_times_out(server: HookServer) -> None:
     server.delay_s = 1.5
     server.write_hook()
-    hooks = HookDirectory(server.directory, timeout_s=0.5)
+    hooks = Hooks(server.directory, timeout_s=0.5)
     assert await call_expecting_failure(hooks) == "the hook did not answer within 0.5 s"
 
 
@@ -140,7 +141,7 @@ async def test_untrusted_server_would_get_the_secret_if_certificate_check_were_d
         server.write_hook(ca_file="stranger/ca.crt")
     )
     assert server.received.bodies == []
-    named = read_endpoint(server.directory / "party.toml")
+    named = read_endpoint(load_description(server.directory / "party.toml"))
     named.context.check_hostname = False
     named.context.verify_mode = ssl.CERT_NONE
     await post(named, CALL, 30.0)
@@ -225,12 +226,21 @@ async def test_ca_file_without_certificate_is_refused(server: HookServer, conten
         hooks.check("party")
 
 
-@pytest.mark.parametrize("name", ["party.toml", "manager.key", "manager.crt"])
-async def test_hook_file_in_utf_16_is_refused_by_its_name(server: HookServer, name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        ("party.toml", "party.toml"),
+        ("manager.key", "key_file"),
+        ("manager.crt", "certificate_file"),
+    ],
+)
+async def test_hook_file_in_utf_16_is_refused_by_its_name(
+    server: HookServer, name: str, shown: str
+) -> None:
     hooks = server.write_hook()
     file = server.directory / name
     file.write_bytes(file.read_text().encode("utf-16"))
-    with pytest.raises(HookFailed, match=f"{name} is not UTF-8"):
+    with pytest.raises(HookFailed, match=f"{shown} is not UTF-8"):
         hooks.check("party")
 
 

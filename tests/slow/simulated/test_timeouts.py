@@ -35,7 +35,7 @@ WAITS = {
     "compose --project-name=shop up db --service=db --node=n1 --secret=web-v": ("rotate",),
 }
 IN_GATE = {UPDATE, "secret rotate web-v --generate", "node evict n1 --rotate"}
-HOOK_CALL = "strongroom.cluster.hook.directory.HookDirectory.call"
+HOOK_CALL = "strongroom.cluster.hook.hooks.Hooks.call"
 
 
 async def hang(*_args, **_more):

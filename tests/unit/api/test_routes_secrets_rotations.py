@@ -162,6 +162,6 @@ async def test_manager_without_hook_directory_lists_no_hooks_and_says_why(lab: A
     tested = await lab.request("POST", "/v1/hooks/party/test")
     assert tested.status == 200
     assert tested.body["name"] == "party"
-    assert "this manager has no hook directory" in str(tested.body["problem"])
+    assert "set hook_directory" in str(tested.body["problem"])
     missing = await lab.request("DELETE", "/v1/secrets/db/rotation")
     assert missing.status == 404

@@ -10,7 +10,7 @@ from strongroom.cluster.control.rules.recovery.restored import is_paused
 from strongroom.cluster.dispatcher import lost_reports
 from strongroom.cluster.dispatcher.lost_reports import LostReports
 from strongroom.cluster.features.hook_programs.lost_credentials import LostCredentials
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.lost import Discard
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
@@ -264,7 +264,7 @@ async def test_restored_password_is_listed_as_not_checked_if_its_rotation_hook_i
 ):
     await RotationLab(lab).initialise()
     await begin_incarnation(lab)
-    hooks = HookDirectory(tmp_path / "missing")
+    hooks = Hooks(tmp_path / "missing")
     credentials = LostCredentials(lab.requests, hooks, lab.presence.lost, build_lost_versions(lab))
     (row,) = (await credentials.list(ADMIN))["credentials"]
     assert row["secret"] == "db"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.features.hook_programs.manager import read_database_hook
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 
 SCRIPT = Path(__file__).resolve().parents[3] / "packaging/small-cluster/install_hook.py"
 FIELDS = {
@@ -60,7 +60,7 @@ def test_installing_a_rotation_hook_generates_a_password_once_and_prints_only_it
     statements, files = install(), read_files(hooks)
     assert "SCRAM-SHA-256" in statements
     assert files["db.password"] not in statements
-    assert HookDirectory(hooks, 1, read_database_hook).listed() == [("db", FIELDS["type"], "")]
+    assert Hooks(hooks, 1, read_database_hook).listed() == [("db", FIELDS["type"], "")]
     install()
     assert read_files(hooks) == files
 

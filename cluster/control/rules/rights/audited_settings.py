@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.api.sign_on import SignOnDraft
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.parsing import format_duration
 from strongroom.cluster.seal.offline_key import key_id
-from strongroom.cluster.store.records import cluster, members, secrets, services, signing
+from strongroom.cluster.store.records import cluster, hooks, members, secrets, services, signing
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.directory import Directory
 
@@ -64,6 +64,14 @@ def _show_generator(generator: str) -> Shown:
 def _show_failure(error: str) -> Shown:
     """Return the step and the kind of a hook's failure, without a cause that may quote a server."""
     return _show(":".join(error.partition(";")[0].split(":")[:2]))
+
+
+def _show_hook_fields(fields: dict[str, str]) -> Shown:
+    return _show({key: text for key, text in fields.items() if not key.endswith("_file")})
+
+
+def _hide_each(files: Mapping[str, object]) -> Shown:
+    return {field: Hidden(content) for field, content in files.items()}
 
 
 def _show_levels(levels: Mapping[str, members.Level]) -> Shown:
@@ -237,6 +245,11 @@ SETTINGS: Final[Mapping[type[msgspec.Struct], tuple[Setting, ...]]] = {
         *_plain("preset base group_base name_attribute reader"),
         *_plain("full_schema person_filter id_attribute"),
         Setting("max_failures", "max-failures", default=DirectoryDraft.max_failures),
+    ),
+    hooks.HookRecord: (
+        Setting("fields", "setting", _show_hook_fields),
+        Setting("files", "file", _hide_each),
+        Setting("is_exposed", "waiting"),
     ),
     signing.SigningKeyRecord: (*_plain("operator fingerprint waiting"),),
     signing.ImageSignatureRecord: (

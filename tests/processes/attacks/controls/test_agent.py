@@ -35,7 +35,7 @@ from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.session import Session
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ServiceSockets, WorkloadServer
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.host.checks import Check, Strength
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki import node_envelope
@@ -232,7 +232,7 @@ async def test_world_writable_rotation_hook_is_not_run(
     planted = directory / "party"
     planted.write_text(f"#!/bin/sh\ncat > {stolen}\n")
     planted.chmod(0o777)
-    hooks = HookDirectory(directory, timeout_s=10.0)
+    hooks = Hooks(directory, timeout_s=10.0)
     with pytest.raises(HookFailed, match="writable by others"):
         await hooks.call("party", CALL)
     assert not stolen.exists()

@@ -13,8 +13,8 @@ from strongroom.cluster.features.hook_programs import mariadb as mariadb_hook
 from strongroom.cluster.features.hook_programs import mariadb_client
 from strongroom.cluster.features.hook_programs.server import read_server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
-from strongroom.cluster.hook.description import read_fields
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.directory import load_description
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
@@ -97,7 +97,7 @@ def install_plugin(server: Path, name: str) -> Iterator[None]:
         run_as_root(server, f"UNINSTALL SONAME '{name}'")
 
 
-def write_hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(server: Path, tmp_path: Path, **fields: str) -> Hooks:
     content = {
         "type": "mariadb",
         "address": f"{server}/socket",
@@ -168,7 +168,7 @@ async def test_hook_test_command_reports_wrong_settings_without_changing_mariadb
         await write_hook(server, tmp_path).test("db", "a" * 26, "")
 
 
-async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> None:
+async def assert_refused(hooks: Hooks, current: str, reason: str) -> None:
     """Assert that the MariaDB rotation hook refuses to replace the password `current`.
 
     Both a trial run and a real attempt must fail with a message that matches `reason`. Rolling back
@@ -294,7 +294,7 @@ async def test_auth_plugin_that_sends_cleartext_passwords_is_not_loaded_without_
     with install_plugin(server, "auth_pam_v1"):
         run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA pam")
         description = tmp_path / "hooks" / "db.toml"
-        described = read_server(description, read_fields(description))
+        described = read_server(load_description(description))
         login = await mariadb_client.log_in(described, NEW, "", 60)
         assert "Plugin dialog could not be loaded" in login.reason
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.servers.database import (
     HOOK_PASSWORD,
@@ -53,7 +53,7 @@ def server(running: PostgreSQL) -> PostgreSQL:
     return running
 
 
-def write_hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> Hooks:
     content = {
         "type": "postgresql",
         "address": server.socket,

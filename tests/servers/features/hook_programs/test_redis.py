@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.features.hook_programs.server import Server
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.clusters.running import wait_until
 from tests.harness.network.ports import find_free_ports
@@ -45,7 +45,7 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Pat
         yield base, users if is_list else base / "redis.conf"
 
 
-def write_hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(base: Path, tmp_path: Path, **fields: str) -> Hooks:
     content = {
         "type": "redis",
         "address": f"{base}/socket",
@@ -147,13 +147,13 @@ def add_users(base: Path) -> None:
     query_redis(base, "ACL", "SETUSER", "web", "on", f">{OLD}")
 
 
-def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> Hooks:
     hooks = write_hook(base, tmp_path, **fields)
     (tmp_path / "hooks" / "db.password").write_text("hook")
     return hooks
 
 
-async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
+async def assert_refused_unchanged(hooks: Hooks, base: Path, reason: str) -> None:
     """Assert that the Redis rotation hook refuses to set a new password, and changes no user.
 
     Both a trial run and a real attempt must fail with a message that matches `reason`. Rolling back

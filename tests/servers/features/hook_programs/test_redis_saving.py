@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
@@ -75,9 +75,7 @@ def run_redis_with_module(module: Path, source: str, tmp_path: Path) -> Iterator
         yield base
 
 
-def write_hook(
-    base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str
-) -> HookDirectory:
+def write_hook(base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str) -> Hooks:
     place = {"address": f"{base}/socket"}
     if is_remote:
         port = query_redis(base, "CONFIG", "GET", "port").split()[1]

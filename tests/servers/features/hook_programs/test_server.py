@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.servers.database import write_hook_config
 
@@ -92,7 +92,7 @@ def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: by
 def test_password_file_in_utf_16_is_refused(tmp_path: Path, encoding: str) -> None:
     hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     (tmp_path / "hooks" / "db.password").write_bytes("hunter2".encode(encoding))
-    with pytest.raises(HookFailed, match=r"db\.password is not UTF-8"):
+    with pytest.raises(HookFailed, match="password_file is not UTF-8"):
         hooks.check("db")
 
 
@@ -109,7 +109,7 @@ def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
     (directory / "forgotten").write_text("#!/bin/sh")
     listed = {name: (kind, problem) for name, kind, problem in hooks.listed()}
     assert listed["db"] == ("redis", "")
-    assert listed["broken"] == ("https", "broken.toml is not TOML")
+    assert listed["broken"] == ("", "broken.toml is not TOML")
     assert "chmod 0755" in listed["forgotten"][1]
     assert listed.keys() == {"db", "broken", "forgotten"}
 
@@ -117,4 +117,4 @@ def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
 def test_database_rotation_hook_is_refused_if_the_hook_programs_feature_is_absent(tmp_path):
     assert find_problem(tmp_path) == ""
     with pytest.raises(HookFailed):
-        HookDirectory(tmp_path / "hooks").check("db")
+        Hooks(tmp_path / "hooks").check("db")

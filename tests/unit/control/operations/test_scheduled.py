@@ -94,7 +94,7 @@ async def test_database_rotation_hook_cannot_be_combined_with_a_custom_value_for
     """A custom format such as `pw-{b:32}` puts fixed text around a random password. A database hook
     cannot tell the two apart, and would wrongly set the whole text as the password.
     """
-    monkeypatch.setattr(rotating.party, "listed", lambda: [("party", "postgresql", "")])
+    monkeypatch.setattr(rotating.party, "kind", "postgresql")
     with pytest.raises(InvalidRequest, match="'party' makes the whole value a password"):
         await rotating.start(generator="pw-{b:32}")
     draft = ScheduleDraft(generator="pw-{b:32}")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from strongroom.cluster.control.operations.hooks import HookChecks
 from strongroom.cluster.control.operations.rollouts import RolloutActions
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.hook.contract import HookAction
@@ -155,12 +156,13 @@ async def test_deployer_can_remove_a_rotation_schedule_that_has_no_hook(reds: Ro
 
 
 async def test_only_an_admin_may_test_a_rotation_hook_and_is_told_why_it_fails(reds: RotationLab):
+    checks = HookChecks(reds.control.requests, reds.control.entropy, reds.party)
     with pytest.raises(PermissionDenied):
-        await reds.scheduled.test_hook(reds.control.context(DEPLOYER), "party")
-    response = await reds.scheduled.test_hook(reds.control.context(), "party")
+        await checks.test(reds.control.context(DEPLOYER), "party")
+    response = await checks.test(reds.control.context(), "party")
     assert response.body["secret"] == "db"
     assert response.body["problem"] == ""
     assert reds.party.calls == []
     reds.party.refuses.add(HookAction.TEST)
-    response = await reds.scheduled.test_hook(reds.control.context(), "party", "other")
+    response = await checks.test(reds.control.context(), "party", "other")
     assert response.body["problem"] == "no right for other"

@@ -10,7 +10,7 @@ from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.rules.rights import write_checks
 from strongroom.cluster.control.rules.secrets.generators import recipe
-from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
@@ -231,7 +231,7 @@ async def test_removing_a_team_lists_objects_that_a_former_member_still_controls
 
 @pytest.mark.threat("T-104")
 async def test_pending_rotation_reserves_quota_for_the_value_that_it_will_generate(lab, tmp_path):
-    scheduled = Scheduled(lab.requests, lab.entropy, HookDirectory(tmp_path))
+    scheduled = Scheduled(lab.requests, lab.entropy, Hooks(tmp_path))
     for name in ("a", "b"):
         await lab.create_secret(name, b"1", **BLUE)
     with pytest.raises(QuotaReached, match="has 2 of 100 bytes of values, and this adds 4,096"):

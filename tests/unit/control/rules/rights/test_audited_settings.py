@@ -47,6 +47,7 @@ EXCLUDED_FIELDS = {
         "ClusterRecord": "cluster_id trust_domain format node_ttl_s operator_ttl_s manager_ttl_s "
         "return_grace_s lease_s",
         "ConfigRecord": "versions",
+        "HookRecord": "added_at",
         "ImageSignatureRecord": "format names signed_at withdrawn_by",
         "ManagerRecord": "joined_at peer_address",
         "NodeRecord": "availability_by public_keys",
@@ -64,7 +65,7 @@ EXCLUDED_FIELDS = {
         "longer_certificates_end_at",
         "Directory": "failure doubts",
         "JoinTokenRecord": "creator",
-        "ManagerRecord": "renewed_in backup unlocked_by unlock_keys source_key_id",
+        "ManagerRecord": "renewed_in backup unlocked_by unlock_keys source_key_id hook_files",
         "NameRecord": "taken_by former_labels",
         "NodeRecord": "renewed_in",
         "OperatorRecord": "renewed_in tenure",
