@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.protocol.dev_paths import get_dev_directory
 
 UNKNOWN_CONTEXT: Final = "CONTEXT"
 """A placeholder for a cluster whose context is not known. Pasted as it is, it changes nothing."""
@@ -45,10 +46,15 @@ class ClusterFlag(NamedTuple):
     """Whether the socket's manager serves, so that `unlock` is meant for another manager."""
     is_placeholder: bool = False
     """Whether `context` is `UNKNOWN_CONTEXT`, which the user must fill in."""
+    needs_sudo: bool = False
+    """Whether the user reached the admin socket with sudo, which the next command needs too."""
 
     def add_to_message(self, message: str) -> str:
         """Return `message` with the flag in its commands: quoted ones, or one that is indented."""
-        if not (self.context or self.admin_socket) or "strongroom " not in message:
+        if (
+            not (self.context or self.admin_socket or self.needs_sudo)
+            or "strongroom " not in message
+        ):
             return message
         if message.startswith("  strongroom "):
             return self.add_to_line(message)
@@ -60,7 +66,11 @@ class ClusterFlag(NamedTuple):
 
     def add_to_line(self, line: str) -> str:
         """Return a shell line with the flag in each `strongroom` command that needs it."""
-        return re.sub(_COMMAND, lambda found: found[0] + self._format_for(found[1].lstrip()), line)
+        line = re.sub(_COMMAND, lambda found: found[0] + self._format_for(found[1].lstrip()), line)
+        uses_socket = self.needs_sudo and re.match(
+            f"strongroom ({_TAKES_ONLY_SOCKET}|.* --admin-socket( |$))", line
+        )
+        return f"sudo {line}" if uses_socket else line
 
     def _format_for(self, command: str) -> str:
         """Return what to append to `command`, which lacks the program's name."""
@@ -91,6 +101,14 @@ CLUSTER_FLAG: Final = ContextVar("CLUSTER_FLAG", default=ClusterFlag())  # noqa:
 def add_flag(message: str) -> str:
     """Return `message` with the running command's flag in the commands that it suggests."""
     return CLUSTER_FLAG.get().add_to_message(message)
+
+
+def note_local_manager(admin_socket: str, *, is_serving: bool) -> None:
+    """Adapt the running command's advice to the manager that answered on `admin_socket`."""
+    # Only the installed program, which has the usual socket, is on sudo's PATH.
+    is_installed = admin_socket == DEFAULT_ADMIN_SOCKET and not get_dev_directory()
+    needs_sudo = is_installed and "SUDO_UID" in os.environ
+    CLUSTER_FLAG.set(CLUSTER_FLAG.get()._replace(is_serving=is_serving, needs_sudo=needs_sudo))
 
 
 def choose_flag(context: str | None, admin_socket: str | None = None) -> ClusterFlag:

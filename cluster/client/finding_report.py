@@ -4,9 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEV_MANAGER
+from strongroom.cluster.client.machine_commands import place_fixes
 from strongroom.cluster.protocol.api.status import ClusterSummary, Finding, Fix
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
-from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
+from strongroom.cluster.protocol.finding_codes import FAILED_CHANGE, MAY_BEGIN_WITH_NAME, Code
 
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """The object types whose problems `status` lists first, as they often cause other problems."""
@@ -14,14 +15,21 @@ _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
 _FOR_PRODUCTION: Final = frozenset({Code.TOO_FEW_MANAGERS, Code.BACKUP_DUE, Code.NODE_MOUNTS_WEAK})
 
 
-def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
+class Problem(Finding):
+    """The finding that reports a cause, with the objects of its consequences added."""
+
+    effects: list[str]
+    """A sentence for each consequence."""
+
+
+def select_findings(status: ClusterSummary) -> tuple[list[Problem], str]:
     """Return the status findings to display, and a note if some are hidden (otherwise "").
 
-    The findings about one failed change become one. Only `strongroom dev` hides findings. Its
+    Findings with one cause become one problem. Only `strongroom dev` hides findings. Its
     cluster is deliberately weak: for example, it has one manager and no backup. A newcomer could
     not act on warnings about that.
     """
-    findings = _merge_by_change(status["findings"])
+    findings = merge_findings(status["findings"])
     managers = [manager.get("name") for manager in status["managers"]]
     if not get_dev_directory() or managers != [DEV_MANAGER]:
         return findings, ""
@@ -41,50 +49,62 @@ def count_nodes(status: ClusterSummary) -> Mapping[str, int] | None:
     return None if is_cut_off else status.get("nodes")
 
 
-def _merge_by_change(findings: Sequence[Finding]) -> list[Finding]:
-    """Merge the findings that one failed change has caused, so that it counts as one problem.
-
-    A wrong value crashes each service that uses it, and also pauses its rollout. All those findings
-    offer the same rollback. A failing service without one belongs to its own paused update.
-    """
-    keys = [_find_rollback(finding) or place for place, finding in enumerate(findings)]
-    paused = {
-        _find_service(finding): key
-        for finding, key in zip(findings, keys, strict=True)
-        if finding.get("code") == Code.ROLLOUT_PAUSED and _find_service(finding)
-    }
+def merge_findings(findings: Sequence[Finding]) -> list[Problem]:
+    """Return one problem for each cause, in the order of the findings."""
     groups: dict[str | int, list[Finding]] = {}
-    for finding, key in zip(findings, keys, strict=True):
-        is_unexplained = finding.get("code") == Code.SERVICE_FAILING and isinstance(key, int)
-        cause = paused.get(_find_service(finding), key) if is_unexplained else key
-        groups.setdefault(cause, []).append(finding)
-    return [_merge(group) if group[1:] else group[0] for group in groups.values()]
+    for place, finding in enumerate(findings):
+        groups.setdefault(finding.get("group", place), []).append(finding)
+    return [_merge(group) for group in groups.values()]
 
 
-def _find_rollback(finding: Finding) -> str:
-    commands = (fix["command"] for fix in finding.get("fixes") or ())
-    return next((line for line in commands if line.split()[2:3] == ["rollback"]), "")
+def _merge(group: Sequence[Finding]) -> Problem:
+    """Return the finding that is the group's cause, with the others as its effects.
 
-
-def _find_service(finding: Finding) -> str:
-    objects = finding.get("objects") or ()
-    return next((named["name"] for named in objects if named["kind"] == "service"), "")
-
-
-def _merge(group: Sequence[Finding]) -> Finding:
+    Their own advice is left out, as the cause's repair ends them too. The exception is a failed
+    change, which may have no finding, or one that lacks a failing service's way forward.
+    """
+    cause, *effects = sorted(group, key=lambda one: ("cause" in one, not _is_unhealthy(one)))
+    is_change = cause.get("group", "").partition("/")[0] == FAILED_CHANGE
+    advisers = [cause, *(effect for effect in effects if is_change and _is_unhealthy(effect))]
     fixes: dict[str, Fix] = {}
-    for fix in (fix for finding in group for fix in finding.get("fixes") or ()):
+    for fix in (fix for finding in advisers for fix in finding.get("fixes") or ()):
         fixes.setdefault(fix["command"], fix)
-    objects = [named for finding in group for named in finding.get("objects") or ()]
+    objects = [named for finding in (cause, *effects) for named in finding.get("objects") or ()]
     return {
-        **group[0],
-        "problem": ". ".join(map(describe_problem, group)),
+        **cause,
+        "level": "unhealthy" if any(map(_is_unhealthy, group)) else "weak",
         "objects": [named for at, named in enumerate(objects) if named not in objects[:at]],
         "fixes": list(fixes.values()),
+        "effects": _describe_effects(effects),
     }
 
 
-def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
+def _is_unhealthy(finding: Finding) -> bool:
+    return finding.get("level") == "unhealthy"
+
+
+def _describe_effects(effects: Sequence[Finding]) -> list[str]:
+    """Return a sentence for each effect, but only one for the services that lack a dead node."""
+    names, texts = [], []
+    for effect in effects:
+        if effect.get("code") == Code.SERVICE_LACKS_TASKS and effect["objects"][0]["name"]:
+            names.append(effect["objects"][0]["name"])
+        else:
+            texts.append(describe_finding(effect))
+    if names:
+        start = f"Services {', '.join(names)} lack" if names[1:] else f"Service {names[0]} lacks"
+        texts.insert(0, f"{start} nodes")
+    return texts
+
+
+def format_line(problem: Problem) -> str:
+    """Return a problem with its effects and repairs, as one line."""
+    fixes = place_fixes(problem.get("fixes", ()))
+    repairs = (f"{fix['when']}: `{fix['command']}`" for fix in fixes)
+    return ". ".join([problem["why"], *problem["effects"], *repairs])
+
+
+def sort_findings(findings: Iterable[Problem]) -> list[Problem]:
     """Sort status findings: exposed secrets, then health problems, then security warnings.
 
     Findings with the same code are grouped together.
@@ -97,7 +117,7 @@ def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
 def _rank(finding: Finding) -> tuple[bool, bool, int]:
     kind = next((affected["kind"] for affected in finding.get("objects") or []), "")
     place = _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
-    return not is_exposure(finding), finding.get("level") != "unhealthy", place
+    return not is_exposure(finding), not _is_unhealthy(finding), place
 
 
 def is_exposure(finding: Finding) -> bool:
@@ -105,8 +125,13 @@ def is_exposure(finding: Finding) -> bool:
     return finding.get("code") == Code.SECRET_EXPOSED
 
 
-def describe_problem(finding: Finding) -> str:
-    """Return the text of a problem that `status` has found.
+def describe_problem(problem: Problem) -> str:
+    """Return the text of a problem, followed by its effects."""
+    return ". ".join([describe_finding(problem), *problem["effects"]])
+
+
+def describe_finding(finding: Finding) -> str:
+    """Return what a finding says is wrong, without its advice.
 
     The first letter is capitalised, unless the text might begin with a name such as `web`.
     """

@@ -72,6 +72,10 @@ class Writability:
     """The directory with the engine's files."""
     reason: str = ""
     """The reason why writes to the store fail, or empty if they succeed."""
+    is_disk_full: bool = False
+    """Whether writes fail because this manager's own disk is full."""
+    _has_other_alarm: bool = False
+    """Whether the last test met an alarm of the engine that is not about space."""
     _last_success_s: float = field(init=False)
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
@@ -98,9 +102,15 @@ class Writability:
     async def check_once(self) -> None:
         """Check once whether the store is writable, and log the result if it changed."""
         began_s = self.clock.monotonic_s()
+        self._has_other_alarm = False
         reason = await self._run_test()
         # etcd ends on a full disk, which looks like a lost quorum.
-        if reason not in {"", ALARM} and await asyncio.to_thread(is_nearly_full, self.directory):
+        self.is_disk_full = (
+            bool(reason)
+            and not self._has_other_alarm
+            and await asyncio.to_thread(is_nearly_full, self.directory)
+        )
+        if self.is_disk_full:
             reason = DISK_FULL.format(self.directory)
         before, self.reason = self.reason, reason
         if not self.reason:
@@ -141,7 +151,8 @@ class Writability:
             async with asyncio.timeout(SLOW_TEST_S):
                 status = await self.engine.status()
                 if status.alarms:
-                    return FULL if _is_full(status.alarms) else ALARM
+                    self._has_other_alarm = not _is_full(status.alarms)
+                    return ALARM if self._has_other_alarm else FULL
                 if await self._is_idle_and_healthy():
                     self._left_out += 1
                     return ""

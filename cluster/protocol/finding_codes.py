@@ -96,6 +96,9 @@ class Code(StrEnum):
     SIGNING_POLICY_LOST = auto()
 
 
+FAILED_CHANGE: Final = "failed_change"
+"""The code of a cause that is a rotation or an update. It may have no finding of its own."""
+
 MAY_BEGIN_WITH_NAME: Final = frozenset(
     {
         Code.ETCD_STALE_READS,

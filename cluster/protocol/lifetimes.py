@@ -13,10 +13,12 @@ MIN_SERVICE_TTL_S: Final = 20.0
 MAX_SERVICE_TTL_S: Final = 7 * 86_400.0
 _SHORT_SERVICE_TTL_S: Final = 600.0
 
-RESTART_AT_RENEWAL: Final = (
+RENEWAL_RESTARTS: Final = (
     "each renewal of the service's certificate restarts the program, by default every 30 to 48 "
-    "minutes; an admin can make that rarer with `strongroom ca update --service-ttl 7d`"
+    "minutes"
 )
+RENEW_RARELY: Final = "an admin can make that rarer with `strongroom ca update --service-ttl 7d`"
+RESTART_AT_RENEWAL: Final = f"{RENEWAL_RESTARTS}; {RENEW_RARELY}"
 
 
 def check_lifetimes(node_ttl_s: float = NODE_TTL_S, service_ttl_s: float = SERVICE_TTL_S) -> None:

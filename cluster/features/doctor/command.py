@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_format
+from strongroom.cluster.client.cluster_flag import note_local_manager
 from strongroom.cluster.client.context_files import read_settings
 from strongroom.cluster.client.output import ExitCode, cell, is_for_people, print_json, say
 from strongroom.cluster.host.checks import Check, Strength, weakest
@@ -115,20 +116,22 @@ def _config(args: Namespace) -> Config:
 def _manager_checks(socket_path: str) -> Iterator[Check]:
     """Query the local manager, and yield the check results for the manager and its cluster."""
     from strongroom.cluster.client import admin_socket
+    from strongroom.cluster.client.finding_report import format_line, merge_findings
 
     try:
         status = admin_socket.send(socket_path, api.read_local_status())
     except ClusterError as error:
         yield Check("manager", Strength.WEAK, error.message)
         return
+    note_local_manager(socket_path, is_serving=status["state"] == "serving")
     yield _manager(status)
     if (cluster := status.get("cluster")) is None:
         return
     engine = cluster["engine"]
-    findings = cluster["findings"]
+    findings = merge_findings(cluster["findings"])
     for finding in findings:
         level = _LEVELS.get(cell(finding.get("level")), Strength.WEAK)
-        yield Check("cluster", level, cell(finding.get("why")))
+        yield Check("cluster", level, format_line(finding))
     if not findings:
         yield Check("cluster", Strength.SECURE, "nothing is unhealthy or weak")
     yield _engine(engine)

@@ -21,7 +21,7 @@ from strongroom.cluster.control.operations.upgrade import (
     outdated_managers,
 )
 from strongroom.cluster.control.policy import Principal, Role, sees_all
-from strongroom.cluster.control.rules.findings import about, unhealthy
+from strongroom.cluster.control.rules.findings import about, fix_on, unhealthy
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
@@ -119,13 +119,13 @@ def damage_findings(
     others = damaged_managers(holders) - outdated_managers(holders) - {own_id}
     if others:
         known = {stored.record.id: stored.record.name for stored in view.managers.intact()}
-        listed = ", ".join(sorted(known.get(manager_id, manager_id) for manager_id in others))
+        names = sorted(known.get(manager_id, manager_id) for manager_id in others)
         yield unhealthy(
             Code.DATA_DAMAGED,
-            f"other managers report damaged data: {listed}",
+            f"other managers report damaged data: {', '.join(names)}",
             about("cluster"),
-            step=f"run `strongroom status --admin-socket` on them, and see {PAGE}",
-        )
+            step=f"see {PAGE}",
+        ) | {"fixes": [fix_on("manager", names, "See which", "strongroom status --admin-socket")]}
 
 
 def _is_wholly_damaged(view: View, kind: str) -> bool:

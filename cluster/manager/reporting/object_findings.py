@@ -16,11 +16,10 @@ from typing import Final
 
 from strongroom.cluster.control.operations.rollouts import rollout_resource
 from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
-from strongroom.cluster.control.rules import findings, responses
+from strongroom.cluster.control.rules import causes, findings, responses
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.exposure import exposed_parts
 from strongroom.cluster.control.rules.recovery.admission import is_within_grace, trust_advice
-from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.control.rules.recovery.restored import has_former_certificate
 from strongroom.cluster.control.rules.rollouts import outcomes, rollouts
 from strongroom.cluster.control.rules.rollouts.progress import can_go_back
@@ -37,12 +36,12 @@ from strongroom.cluster.manager.reporting import undo_advice
 from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
-from strongroom.cluster.protocol.lifetimes import RESTART_AT_RENEWAL, SERVICE_TTL_S
+from strongroom.cluster.protocol.lifetimes import RENEW_RARELY, RENEWAL_RESTARTS, SERVICE_TTL_S
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
-from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState, NodeStatusRecord
+from strongroom.cluster.store.records.members import Level, NodeRecord, NodeStatusRecord
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, task_id
 from strongroom.cluster.store.view import View
@@ -61,10 +60,6 @@ _TRUST: Final = (
     "read docs/how-to/disasters.md#restore-after-a-theft, then run "
     "`strongroom node trust NAME --output FILE`"
 )
-_FIND_MANAGER: Final = (
-    "see `strongroom node ls`; if the managers have new addresses, run `sudo strongroom setup "
-    "--manager HOST` on the node"
-)
 _UPGRADE_AGENT: Final = (
     "upgrade the agent: install the managers' release on the node, and restart the agent, as in "
     "docs/how-to/upgrade.md"
@@ -76,13 +71,6 @@ _WEAK_POINTS: Final = {
     Code.PROGRAM_NOT_RUN: "start the program; until it works, the last good values stay",
 }
 """The problems of tasks that are only weak points, each with its next step."""
-_CHECK_AGENT: Final[list[Fix]] = [
-    {
-        "when": "If the agent is not running, start it on the node",
-        "command": "systemctl start strongroom-agent",
-    },
-    findings.read_agent_log("If it is running, read its log there"),
-]
 
 
 _TASK_PROBLEMS: Final = {
@@ -134,12 +122,12 @@ def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
     services = (stored.record for stored in view.services.intact(service_ids))
     names = sorted(service.name for service in services if in_reach(principal, service.spec.labels))
     if names and view.cluster[CLUSTER_ID].record.service_ttl_s <= SERVICE_TTL_S:
-        effect, _, step = RESTART_AT_RENEWAL.partition("; ")
         yield findings.weak(
             Code.CONTAINER_RESTARTS_AT_RENEWAL,
-            f"a volume of {join_first(names, MAX_NAMED)} has on-change-restart, so {effect}",
+            f"a volume of {join_first(names, MAX_NAMED)} has on-change-restart, so "
+            f"{RENEWAL_RESTARTS}",
             *(findings.about("service", name) for name in names[:MAX_NAMED]),
-            step=step,
+            step=RENEW_RARELY,
         )
 
 
@@ -252,10 +240,15 @@ def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
     visible = {secret.name: secret for secret in secrets if in_reach(principal, secret.labels)}
     names = sorted(visible)
     which = f" ({join_first(names, MAX_NAMED)})" if names else ""
+    by_reason: dict[str, list[str]] = {}
+    for name in names[:MAX_NAMED]:
+        if latest := rotation_rules.get_latest(view, SecretId(visible[name].id)):
+            by_reason.setdefault(latest.error, []).append(name)
+    reasons = "".join(f"; {', '.join(alike)}: {reason}" for reason, alike in by_reason.items())
     finding = findings.unhealthy(
         Code.ROTATION_FAILED,
         f"secrets whose rotation failed or is refused: {len(failing)}{which}; their old versions "
-        "stay",
+        f"stay{reasons}",
         *(findings.about("secret", name) for name in names[:MAX_NAMED]),
         see="secret ls",
     )
@@ -306,6 +299,7 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
             findings.about(changed.kind, changed.name),
             see=f"rollout inspect {rollout.id}",
         )
+        finding = {**finding, **_link_pause(view, principal, rollout)}
         yield _with_fixes(finding, principal, changed.labels, _list_rollout_fixes(view, rollout))
         if unrevoked := outcomes.describe_unrevoked(view, rollout):
             problem, step = unrevoked
@@ -316,9 +310,17 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
                 step=step,
             )
     counts = len(paused), len(visible), len(named)
-    yield from _count_rest(
-        Code.ROLLOUT_PAUSED, "rollouts that wait for a decision", counts, "rollout"
-    )
+    what, named_ids = "rollouts that wait for a decision", {rollout.id for rollout, _ in named}
+    rest = [rollout for rollout, _ in paused if rollout.id not in named_ids]
+    for finding in _count_rest(Code.ROLLOUT_PAUSED, what, counts, "rollout"):
+        yield finding if rest[1:] else {**finding, **_link_pause(view, principal, rest[0])}
+
+
+def _link_pause(view: View, principal: Principal, rollout: RolloutRecord) -> causes.Link:
+    """Link a paused rollout to the earlier change that made it fail, or else to its own effects."""
+    if earlier := outcomes.find_earlier_cause(view, rollout):
+        return causes.blame_change(view, principal, earlier)
+    return causes.as_cause(causes.blame_change(view, principal, rollout))
 
 
 def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
@@ -328,14 +330,17 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
     comes first, because a resumed rollout would just pause again.
     """
     is_innocent = outcomes.find_earlier_cause(view, rollout) is not None
+    flags = undo_advice.list_rollback_flags(view, rollout)
     if rollout.policy is None:  # it continues by itself once its programs run
         version = None if is_innocent else outcomes.find_rollback_version(view, rollout)
-        back = ("secret", "rollback", rollout.name, "--to", str(version))
+        back = ("secret", "rollback", rollout.name, "--to", str(version), *flags)
         return [findings.fix("If the value is wrong, go back", *back)] if version else []
     resume = findings.fix("When the cause is fixed, resume it", "rollout", "resume", rollout.id)
     if is_innocent or not can_go_back(rollout) or rollouts.is_before_revoked(view, rollout):
         return [resume]
-    undo = findings.fix("If the change is wrong, undo it", "rollout", "rollback", rollout.id)
+    undo = findings.fix(
+        "If the change is wrong, undo it", "rollout", "rollback", rollout.id, *flags
+    )
     if outcomes.is_before_unfit(view, rollout):
         return [resume]
     if undo_advice.would_hide_failure(view, rollout):
@@ -347,18 +352,18 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
 
 def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Finding]:
     """Yield up to two status findings: nodes that are down, and nodes awaiting admission."""
-    nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
-    # A node that waits because it is ahead of the store has its own finding, in `backup.lost`.
-    down = [node for node in nodes if _is_absent(view, node) and not get_open_report(view, node)]
-    # So has a node whose agent is refused, unless it also needs admission or a new certificate.
+    # A node that is ahead of the store has its own finding, in `backup.lost`. So has a node whose
+    # agent is refused, unless it also needs a new certificate.
     down = [
         node
-        for node in down
-        if node.waits or _has_expired(view, node, now) or _get_refused_status(view, node) is None
+        for node in (stored.record for stored in view.nodes.values())
+        if (absence := causes.find_absence(view, node))
+        in {Code.NODE_DOWN, Code.NODE_AWAITS_ADMISSION}
+        or (absence is Code.NODE_AGENT_TOO_OLD and _has_expired(view, node, now))
     ]
     needs_token = any(node.waits and has_former_certificate(view, node) for node in down)
     for waits, what, step in (
-        (False, "nodes down", _advise_on_expired(view, down, now) or _FIND_MANAGER),
+        (False, "nodes down", _advise_on_expired(view, down, now)),
         (
             True,
             "nodes that wait for admission after a restore or recovery",
@@ -373,8 +378,9 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
                 f"{what}: {len(names)} ({join_first(names, MAX_NAMED)})",
                 *(findings.about("node", name) for name in names[:MAX_NAMED]),
                 step=step.replace("NAME", names[0]) if waits and len(names) == 1 else step,
+                see="" if step else "node ls",
             )
-            yield finding if waits else {**finding, "fixes": _CHECK_AGENT}
+            yield finding if waits else {**finding, "fixes": _list_agent_fixes(names[:MAX_NODES])}
         elif names:
             yield findings.unhealthy(code, f"{what}: {len(names)}", step=findings.ASK_AN_ADMIN)
 
@@ -431,16 +437,13 @@ def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str
     )
 
 
-def _is_absent(view: View, node: NodeRecord) -> bool:
-    """Return whether the status report should list `node` as missing.
-
-    Normally only the state DOWN counts. After a restore, a node cannot connect until it is
-    admitted. Such a node is also missing if its state is UNKNOWN.
-    """
-    status = view.node_statuses.get(node.id)
-    if status is None or status.record.state is NodeState.READY:
-        return False
-    return node.waits or status.record.state is NodeState.DOWN
+def _list_agent_fixes(names: list[str]) -> list[Fix]:
+    start = "systemctl start strongroom-agent"
+    return [
+        findings.fix_on("node", names, "Start the agent, if it has stopped", start),
+        # The log also names the command for a manager that has a new address.
+        findings.read_agent_log("If it runs, read its log", names),
+    ]
 
 
 def _list_task_findings(
@@ -477,40 +480,65 @@ def _list_task_findings(
             step=_WEAK_POINTS.get(code, ""),
             see=f"service ps {name}",
         )
-        yield _with_undo(view, finding, principal, services[name])
+        suspect, labels = _find_blamed(view, code, services[name]), services[name].spec.labels
+        fixes = []
+        if suspect and in_reach(principal, rollout_resource(view, suspect).labels, Level.CONTROL):
+            fixes = list(filter(None, [_propose_undo(view, suspect)]))
+        if code is Code.SERVICE_FAILING and in_reach(principal, labels, Level.CONTROL):
+            fixes += undo_advice.propose_start(view, services[name], MAX_NODES)
+        yield {
+            **finding,
+            **({"fixes": fixes} if fixes else {}),
+            **causes.blame_change(view, principal, suspect),
+        }
     counts = total, sum(map(len, visible.values())), sum(len(visible[name]) for name in named)
-    yield from _count_rest(code, counted_as, counts, "service")
+    rest = {task.service_id for task, _ in problems} - {services[name].id for name in named}
+    for finding in _count_rest(code, counted_as, counts, "service"):
+        yield {**finding, **causes.blame_change(view, principal, _blame_all(view, code, rest))}
 
 
-def _with_undo(
-    view: View, finding: Finding, principal: Principal, service: ServiceRecord
-) -> Finding:
-    """Return `finding`, with a suggested rollback if a recent change may have caused it.
+def _blame_all(view: View, code: Code, service_ids: set[ServiceId]) -> RolloutRecord | None:
+    """Return the change that is blamed for one of the services, if it has reached all of them.
+
+    There may be thousands, which is too many to judge one by one.
+    """
+    first = view.services.get_intact(min(service_ids, default=""))
+    suspect = _find_blamed(view, code, first.record) if first is not None else None
+    if suspect is None or not service_ids <= {target.service_id for target in suspect.targets}:
+        return None
+    return suspect
+
+
+def _find_blamed(view: View, code: Code, service: ServiceRecord) -> RolloutRecord | None:
+    """Return the recent change that may have caused the problem `code` of a service, or None.
 
     The change can be an update of `service`, or a rotation of one of its secrets.
     """
-    if finding["code"] in _WEAK_POINTS:
-        return finding
-    if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
-        return finding  # it is a volume's notification, which no setting of the service affects
+    if code in _WEAK_POINTS:
+        return None
+    if code is Code.NOTIFICATION_FAILED and service.spec.on_change is None:
+        return None  # it is a volume's notification, which no setting of the service affects
     suspect = outcomes.find_suspect(view, service)
     if suspect is None:
-        return finding
-    undo = undo_advice.propose_undo(view, suspect) or undo_advice.propose_new_value(view, suspect)
-    if undo is None:
-        return finding
+        return None
     # A finished change has put its files in place. A later error, such as an expired certificate,
     # has another cause.
     statuses = view.task_statuses.intact(
         frozenset(task_id(ServiceId(service.id), target.node_id) for target in suspect.targets)
     )
     if suspect.state is RolloutState.FINISHED and any(status.record.error for status in statuses):
-        return finding
+        return None
     # An older value neither repairs a notification nor enlarges a tmpfs.
-    may_be_value = finding["code"] in {Code.SERVICE_FAILING, Code.PROGRAM_OUTDATED}
-    if suspect.secret_id is not None and not may_be_value:
-        return finding
-    return _with_fixes(finding, principal, rollout_resource(view, suspect).labels, [undo])
+    if suspect.secret_id is not None and code not in {Code.SERVICE_FAILING, Code.PROGRAM_OUTDATED}:
+        return None
+    has_paused = suspect.state is RolloutState.PAUSED and (
+        service.id in outcomes.list_failed_services(suspect)
+    )
+    return suspect if has_paused or _propose_undo(view, suspect) else None
+
+
+def _propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
+    return undo_advice.propose_undo(view, rollout) or undo_advice.propose_new_value(view, rollout)
 
 
 def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -> Finding:

@@ -58,7 +58,7 @@ def leftovers(view: View, principal: Principal) -> Iterator[Finding]:
             yield weak(
                 Code.OPERATOR_LEFTOVER,
                 f"operator {name} was removed, but this still gives access: "
-                f"{leftover['description'].partition(';')[0]}",
+                f"{leftover['description']}",
                 about("operator"),
                 step="run " + " or ".join(f"`strongroom {command}`" for command in commands),
             )

@@ -9,11 +9,14 @@ detected the problem.
 `propose_undo` returns the command that undoes that rollout. When in doubt, no command is suggested.
 """
 
-from strongroom.cluster.control.rules.findings import fix
+from strongroom.cluster.control.rules.findings import fix, fix_on
 from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks
+from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.api.status import Fix
+from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.task_states import State
 from strongroom.cluster.store.records.deliveries import RolloutRecord
-from strongroom.cluster.store.records.services import SpecResult
+from strongroom.cluster.store.records.services import ServiceRecord, SpecResult
 from strongroom.cluster.store.view import View
 
 
@@ -22,9 +25,36 @@ def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
 
     There is also none for a rollout that has already been undone or superseded.
     """
-    if rollout.secret_id is not None:
-        return _undo_rotation(view, rollout)
-    return _undo_update(view, rollout)
+    undo = (_undo_update if rollout.secret_id is None else _undo_rotation)(view, rollout)
+    if undo is not None:
+        undo["command"] = " ".join([undo["command"], *list_rollback_flags(view, rollout)])
+    return undo
+
+
+def list_rollback_flags(view: View, rollout: RolloutRecord) -> list[str]:
+    """Return `--detach` if a rollback would wait in vain for a program that a person must start."""
+    failed = view.services.intact(outcomes.list_failed_services(rollout))
+    return ["--detach"] if any(_list_stopped(view, stored.record) for stored in failed) else []
+
+
+def propose_start(view: View, service: ServiceRecord, max_nodes: int) -> list[Fix]:
+    """Return the command that starts a service's program where it has ended, if it has."""
+    nodes = _list_stopped(view, service)[:max_nodes]
+    start = f"strongroom-agent exec --service {service.name} -- PROGRAM"
+    return [fix_on("node", nodes, "Start its program again, as in", start)] if nodes else []
+
+
+def _list_stopped(view: View, service: ServiceRecord) -> list[str]:
+    """Return the nodes on which a service's program has ended, and no new file would start it.
+
+    Under `exec --restart-on-change`, such a task has the state `restart_failed` instead.
+    """
+    if service.spec.health is None or not service.spec.health.process:
+        return []
+    tasks = (stored.record for stored in view.tasks_of_service(ServiceId(service.id)))
+    stopped = (task for task in tasks if judge_task(view, task).state is State.UNHEALTHY)
+    nodes = view.nodes.intact(frozenset(task.node_id for task in stopped))
+    return sorted(node.record.name for node in nodes)
 
 
 def propose_new_value(view: View, rollout: RolloutRecord) -> Fix | None:

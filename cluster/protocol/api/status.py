@@ -13,13 +13,35 @@ class FindingObject(TypedDict):
     """The type of the affected object.
 
     It is `secret`, `service`, `node`, `rollout`, `team`, `operator` or `cluster`. Problems with
-    managers, encryption keys and backups use `cluster`.
+    managers, encryption keys and backups use `cluster`. Only a finding's `cause` names a `manager`.
     """
     name: str
     """The name of the affected object, or the id if the object is a rollout.
 
     Empty if the problem affects several objects of the same `kind`.
     """
+
+
+class Machines(TypedDict):
+    """The machines on which a command must be typed."""
+
+    kind: Literal["manager", "node"]
+    names: list[str]
+    """The names of the first such managers or nodes."""
+    as_root: bool
+    """Whether the command needs root there."""
+
+
+class Cause(TypedDict):
+    """The problem of which a finding is a consequence."""
+
+    code: str
+    """The code of the finding that reports the cause, or `failed_change`.
+
+    The latter stands for the rotation or update that most likely made programs fail.
+    """
+    objects: list[FindingObject]
+    """The nodes, the manager, or the rollout and what it changes, if the caller sees them."""
 
 
 class Fix(TypedDict):
@@ -31,6 +53,8 @@ class Fix(TypedDict):
 
     when: str
     command: str
+    on: NotRequired[Machines]
+    """Where to type the command. Absent if it works wherever the caller's context does."""
 
 
 class Finding(TypedDict):
@@ -59,6 +83,10 @@ class Finding(TypedDict):
 
     Commands that the message in `why` already mentions are not repeated here.
     """
+    group: NotRequired[str]
+    """Findings with the same group have one cause, and `strongroom status` shows them as one."""
+    cause: NotRequired[Cause]
+    """Absent if this finding is itself the cause, or if the caller may not see the change."""
 
 
 class EngineSpace(TypedDict):

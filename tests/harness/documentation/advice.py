@@ -30,7 +30,7 @@ class Advice:
         self.commands = [
             *_find_backquoted(self.finding["problem"]),
             *filter(None, [self.finding.get("see")]),
-            *(fix["command"] for fix in self.finding.get("fixes", [])),
+            *(fix["command"] for fix in self.finding.get("fixes", []) if not _needs_unit(fix)),
             *_find_backquoted(self.finding.get("step", "")),
         ]
         self.repairs = [line for line in self.commands if not _ONLY_SHOWS.match(line)]
@@ -60,6 +60,11 @@ class Advice:
     def _poll(self):
         time.sleep(0.5)  # in the simulation, each request costs more than the wait
         return list_findings(self._shell, self._code)
+
+
+def _needs_unit(fix):
+    """A test's processes have no units; `tests/processes/e2e/test_lab.py` types these commands."""
+    return fix["command"].startswith(("systemctl ", "journalctl "))
 
 
 def _find_backquoted(text):

@@ -181,4 +181,4 @@ def test_local_status_does_not_suggest_its_own_socket_for_unlocking_another_mana
     managers[2].stop()
     time.sleep(30)
     shown = admin.run_ok(f"status --admin-socket {managers[0].admin_socket}")
-    assert "run `strongroom unlock` on it" in shown
+    assert "On manager m3, then unlock it: `sudo strongroom unlock`" in shown

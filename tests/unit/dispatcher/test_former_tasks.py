@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
+from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.rules.placement import returned_nodes
 from strongroom.cluster.control.rules.placement.shortages import shortages
 from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
@@ -109,7 +110,7 @@ async def test_each_failed_node_is_matched_to_a_distinct_replacement_task(lab):
 
 async def test_status_reports_a_task_that_is_stuck_on_a_down_node(lab):
     await lab.set_node_state(await lab.deploy_service("db"), NodeState.DOWN)
-    (finding,) = shortages(lab.view, [lab.view.service_by_name("red").record])
+    (finding,) = shortages(lab.view, LOCAL_ROOT, [lab.view.service_by_name("red").record])
     assert "(1 placed on nodes that are down)" in finding["why"]
 
 

@@ -5,11 +5,13 @@ service, so an operator with many services would slow down `service inspect` for
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice, takewhile
 from typing import Final
 
+from strongroom.cluster.control.policy import Principal
+from strongroom.cluster.control.rules import causes
 from strongroom.cluster.control.rules.delivery.delivery import (
     TO_CHECK_IMAGES,
     explain_unplaceable,
@@ -240,31 +242,62 @@ def _count_down(view: View, service: ServiceRecord) -> int:
     return sum(status is not None and status.record.state is NodeState.DOWN for status in statuses)
 
 
-def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
+def shortages(
+    view: View, principal: Principal, services: Iterable[ServiceRecord], named: int = SHORT_NAMED
+) -> Iterable[Finding]:
     """Yield a `status` finding for each service that has too few tasks.
 
-    After the first `SHORT_NAMED` services, a single finding counts the remaining services.
+    After the first `named` services, a single finding counts the remaining services.
     """
     short = [service for service in services if short_of_tasks(view, service)]
-    for service in short[:SHORT_NAMED]:
+    nodes = (stored.record for stored in view.nodes.values()) if short else ()
+    absent = {node.id: node for node in nodes if causes.find_absence(view, node)}
+    for service in short[:named]:
         if service.spec.replicas is None:
             statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
             reason = f"it runs on no node: {_explain_obstacle(view, service, statuses)}"
         else:
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
-            see = "" if "`" in reason else f"service inspect {service.name}"
             down = _count_down(view, service)
             placed = f" ({down} placed on nodes that are down)" if down else ""
             why = f"service {service.name} lacks nodes{placed}: {reason}"
-            subject = about("service", service.name)
+            subject, see = about("service", service.name), f"service inspect {service.name}"
             finding = unhealthy(Code.SERVICE_LACKS_TASKS, why, subject, see=see)
             if remedy := _propose_update(view, service):
                 finding["fixes"] = [remedy]
-            yield finding
-    if len(short) > SHORT_NAMED:
-        why = f"{len(short) - SHORT_NAMED} more services lack nodes"
-        yield unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
+            awaited = _find_awaited(view, service, absent)
+            yield {**finding, **causes.blame_nodes(view, principal, awaited)}
+    if rest := short[named:]:
+        why = f"services that lack nodes: {len(rest)}{' more' if named else ''}"
+        finding = unhealthy(Code.SERVICE_LACKS_TASKS, why, about("service"), see="service ls")
+        each = list(takewhile(bool, (_find_awaited(view, service, absent) for service in rest)))
+        awaited = list(chain(*each)) if len(each) == len(rest) else []
+        yield {**finding, **causes.blame_nodes(view, principal, awaited)}
+
+
+def _find_awaited(
+    view: View, service: ServiceRecord, absent: Mapping[str, NodeRecord]
+) -> list[NodeRecord]:
+    """Return nodes of `absent` whose return would give a service all its tasks, or none."""
+    if not absent:
+        return []
+    placed = {str(task.record.node_id) for task in view.tasks_of_service(ServiceId(service.id))}
+    wanted = 1 if service.spec.replicas is None else service.spec.replicas
+    missing = max(wanted - len(placed - absent.keys()), 0)
+    needs = needs_of(view, service)
+    constraints = [parse_constraint(text) for text in service.spec.constraints]
+    candidates = chain(
+        (absent[node_id] for node_id in sorted(placed) if node_id in absent),
+        (node for node in absent.values() if node.id not in placed),
+    )
+    able = (
+        node
+        for node in candidates
+        if not unfit(node, constraints) and not explain_unplaceable(needs, node)
+    )
+    awaited = list(islice(able, missing))
+    return awaited if len(awaited) == missing else []
 
 
 def _propose_update(view: View, service: ServiceRecord) -> Fix | None:

@@ -96,7 +96,8 @@ async def test_status_warns_of_etcd_version_with_stale_reads(
 async def test_status_warns_of_single_manager(cluster: InitialisedCluster) -> None:
     (why,) = await fetch_findings(cluster)
     assert why.startswith("one manager tolerates no failure")
-    assert "`strongroom store migrate --to etcd`" in why
+    (finding,) = (await build_status(cluster).summary())["findings"]
+    assert finding["fixes"][0]["command"] == "strongroom store migrate --to etcd"
 
 
 async def test_status_warns_of_a_two_manager_cluster_and_reports_a_manager_that_is_down(
@@ -222,10 +223,7 @@ async def test_status_counts_nodes_by_state_and_reports_those_that_are_down(
     assert shown["nodes"] == {"unknown": 1, "ready": 2, "down": 1}
     found = await fetch_findings(cluster)
     assert [why for why, level in found.items() if level == "unhealthy"] == [
-        (
-            "nodes down: 1 (down); see `strongroom node ls`; if the managers have new addresses, "
-            "run `sudo strongroom setup --manager HOST` on the node"
-        )
+        "nodes down: 1 (down); see `strongroom node ls`"
     ]
     assert await fetch_unhealthy(cluster, RED) == ["nodes down: 1; an admin sees which"]
     assert len([why for why in found if "weakly protected" in why]) == 1
@@ -272,8 +270,26 @@ async def test_status_reports_unwritable_store(cluster: InitialisedCluster) -> N
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
         "objects": [{"kind": "cluster", "name": ""}],
         "code": "store_unwritable", "problem": "nothing can be changed or issued: no quorum",
-        "fixes": [{"when": ANY, "command": "strongroom status --admin-socket"}],
+        "fixes": [{"when": ANY, "command": "strongroom status --admin-socket", "on": ANY}],
     }  # fmt: skip
+
+
+async def test_full_disk_is_the_cause_of_the_lost_majority_that_follows(
+    cluster: InitialisedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await write_records(cluster, build_manager("m2"))
+    status = replace(
+        build_status(cluster), why_unwritable=lambda: "full", is_disk_full=lambda: True
+    )
+    monkeypatch.setattr(type(status.store.majority), "is_lost", True)
+    found = (await status.read(ADMIN))["findings"]
+    assert {
+        each["code"]: each.get("cause", {}).get("code") for each in found if "group" in each
+    } == {
+        "store_unwritable": None,
+        "no_majority": "store_unwritable",
+        "manager_down": "store_unwritable",
+    }
 
 
 @pytest.mark.parametrize(
@@ -374,7 +390,7 @@ async def test_status_reports_a_service_with_missing_tasks_as_unhealthy_and_says
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why == (
         "service web lacks nodes: its task waits for a node: the cluster has no node; "
-        "add one with `strongroom-agent join`"
+        "add one with `strongroom-agent join`; see `strongroom service inspect web`"
     )
     shown = await build_status(cluster).read(build_operator("aud", Role.AUDITOR))
     assert [
@@ -536,7 +552,9 @@ async def test_status_suggests_a_repair_command_only_to_callers_who_may_run_it(
 
     async def fixes(principal: Principal) -> list[str]:
         found = (await build_status(cluster).read(principal))["findings"]
-        return [fix["command"] for each in found for fix in each.get("fixes", [])]
+        return [
+            fix["command"] for each in found for fix in each.get("fixes", []) if "on" not in fix
+        ]
 
     assert await fixes(ADMIN) == ["strongroom secret rotate db FILE"]
     assert await fixes(build_operator("aud", Role.AUDITOR)) == []
