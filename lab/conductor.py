@@ -143,6 +143,7 @@ def lab_up(
             narrator.say(f"etcd {minor} is not tested with this release; the lab uses it anyway.")
         capabilities = probe()
         environment = environment_of(layout.programs, layout.config, CONTEXT)
+        environment |= layout.repair_variables
         shell = Shell(narrator, environment, layout.working_directory)
         processes = Processes(layout, environment)
         try:

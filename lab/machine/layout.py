@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from strongroom.cluster.client.machine_commands import RUNNER_VARIABLE
 from strongroom.lab.machine.installation import find_lab_python, find_programs, find_service_python
 
 MANAGERS = ("m1", "m2", "m3")
@@ -155,6 +156,19 @@ class Layout:
     def agent_program(self) -> Path:
         """The path of a single-file copy of `strongroom-agent` that the services can run."""
         return self.apps / "strongroom-agent"
+
+    @property
+    def machine_runner(self) -> Path:
+        """The program that runs a repair "on" a manager or node; see `lab/on_machine.py`."""
+        return self.runtime / "on"
+
+    @property
+    def repair_variables(self) -> dict[str, str]:
+        """The environment with which `status` and the web page print repairs for this lab."""
+        # A second terminal belongs to the user who ran sudo.
+        is_under_sudo = os.geteuid() == 0 and os.environ.get("SUDO_UID", "0") != "0"
+        runner = shlex.quote(str(self.machine_runner))
+        return {RUNNER_VARIABLE: f"sudo {runner}" if is_under_sudo else runner}
 
     @property
     def unlock_key(self) -> Path:

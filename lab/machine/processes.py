@@ -60,6 +60,9 @@ class Processes:
 
     def start(self, name: str, command: Sequence[str]) -> Process:
         """Start `command` in the background, and append its output to the log file for `name`."""
+        if name not in self._running or not self._running[name].is_running:
+            end_orphans(self._layout.process_files, name)  # the user may have started it again
+        self._file(name).with_suffix(".command").write_text(json.dumps(list(command)))
         log = self._layout.logs / f"{name}.log"
         with log.open("ab") as output:
             popen = subprocess.Popen(
@@ -75,6 +78,20 @@ class Processes:
         self._running[name] = process
         self._file(name).write_text(json.dumps({"pid": popen.pid, "identity": process.identity}))
         return process
+
+    def load_command(self, name: str) -> list[str] | None:
+        """Return the command with which a process was last started, or None."""
+        with suppress(FileNotFoundError):
+            return list(json.loads(self._file(name).with_suffix(".command").read_text()))
+        return None
+
+    def is_alive(self, name: str) -> bool:
+        """Return whether a process runs, whichever of the lab's programs has started it."""
+        if (descriptor := _open_recorded(self._file(name))) is None:
+            return False
+        has_ended = select.select([descriptor], [], [], 0)[0]
+        os.close(descriptor)
+        return not has_ended
 
     def identities(self) -> dict[str, str]:
         """Return the pid and start time of each running process, by name."""
@@ -102,9 +119,12 @@ class Processes:
         If they were stopped one by one, the last manager would wait in vain for a quorum.
         """
         for process in self._running.values():
+            if process.is_running:
+                self._file(process.name).unlink(missing_ok=True)
             process.popen.terminate()
             # A process that a scenario has suspended must resume to handle SIGTERM.
             process.popen.send_signal(signal.SIGCONT)
+        end_orphans(self._layout.process_files)  # those that the user has started again
         for process in self._running.values():
             self._end(process, signal.SIGTERM)
         self._running.clear()
@@ -116,25 +136,22 @@ class Processes:
         except subprocess.TimeoutExpired:
             process.popen.kill()
             process.popen.wait(STOP_TIMEOUT_S)
-        self._file(process.name).unlink(missing_ok=True)
+        end_orphans(self._layout.process_files, process.name)
 
     def _file(self, name: str) -> Path:
         return self._layout.process_files / f"{name}.json"
 
 
-def end_orphans(directory: Path) -> list[str]:
-    """Stop the processes that an earlier lab left running when it was killed.
+def end_orphans(directory: Path, name: str = "*") -> list[str]:
+    """Stop the processes that an earlier lab left running, or that the user has started again.
 
-    `directory` has that lab's pid files. Returns a description of each stopped process, such as "m1
-    (pid 12)".
+    `directory` has the pid files, of which `name` can select one. Returns a description of each
+    stopped process, such as "m1 (pid 12)".
     """
     found: dict[str, int] = {}
-    for file in sorted(directory.glob("*.json")):
-        with suppress(ValueError, KeyError, TypeError):
-            left = json.loads(file.read_text())
-            descriptor = _open_if_same_process(int(left["pid"]), str(left["identity"]))
-            if descriptor is not None:
-                found[f"{file.stem} (pid {left['pid']})"] = descriptor
+    for file in sorted(directory.glob(f"{name}.json")):
+        if (descriptor := _open_recorded(file)) is not None:
+            found[f"{file.stem} (pid {json.loads(file.read_text())['pid']})"] = descriptor
         file.unlink()
     for number in (signal.SIGTERM, signal.SIGKILL):
         for descriptor in found.values():
@@ -145,6 +162,14 @@ def end_orphans(directory: Path) -> list[str]:
     for descriptor in found.values():
         os.close(descriptor)
     return list(found)
+
+
+def _open_recorded(file: Path) -> int | None:
+    """Open a pidfd for the process in a pid file, or return None if that process is gone."""
+    with suppress(FileNotFoundError, ValueError, KeyError, TypeError):
+        recorded = json.loads(file.read_text())
+        return _open_if_same_process(int(recorded["pid"]), str(recorded["identity"]))
+    return None
 
 
 def _open_if_same_process(pid: int, identity: str) -> int | None:

@@ -7,6 +7,7 @@ scenario decides which of these commands to run.
 import json
 import shlex
 import shutil
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -261,7 +262,7 @@ def copy_programs(layout: Layout) -> None:
     """Copy the programs that run inside services to a world-readable directory.
 
     These are the example applications, `attacker.py`, and a single-file build of
-    `strongroom-agent`.
+    `strongroom-agent`. The program that runs the repairs of `status` is written too.
     """
     here = Path(__file__).parents[1]
     for source in (*(here / "apps").glob("*.py"), here / "probes" / "attacker.py"):
@@ -269,6 +270,9 @@ def copy_programs(layout: Layout) -> None:
         (layout.apps / source.name).chmod(0o644)
     build(layout.agent_program)
     layout.agent_program.chmod(0o755)
+    runner = [sys.executable, "-P", "-m", "strongroom.lab.on_machine", layout.state, layout.runtime]
+    layout.machine_runner.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, runner))} "$@"\n')
+    layout.machine_runner.chmod(0o755)
 
 
 def write_environment(layout: Layout, context: str) -> None:
@@ -286,6 +290,7 @@ def write_environment(layout: Layout, context: str) -> None:
         f"export LAB={shlex.quote(str(layout.runtime))}",
         f"export LAB_STATE={shlex.quote(str(layout.state))}",
         f"export LAB_PORT={layout.first_port}",
+        *(f"export {name}={shlex.quote(text)}" for name, text in layout.repair_variables.items()),
     ]
     (layout.state / "env").write_text("\n".join(lines) + "\n")
 

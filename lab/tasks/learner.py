@@ -149,7 +149,7 @@ def environment_for(layout: Layout) -> dict[str, str]:
     """
     environment = environment_of(layout.programs, layout.config, CONTEXT)
     del environment["STRONGROOM_CONTEXT"]
-    return environment
+    return environment | layout.repair_variables
 
 
 def lab_of(layout: Layout, managers: tuple[str, ...]) -> Lab:
