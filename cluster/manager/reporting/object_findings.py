@@ -486,11 +486,9 @@ def _list_task_findings(
             fixes = list(filter(None, [_propose_undo(view, suspect)]))
         if code is Code.SERVICE_FAILING and in_reach(principal, labels, Level.CONTROL):
             fixes += undo_advice.propose_start(view, services[name], MAX_NODES)
-        yield {
-            **finding,
-            **({"fixes": fixes} if fixes else {}),
-            **causes.blame_change(view, principal, suspect),
-        }
+        if fixes:
+            finding["fixes"] = fixes
+        yield {**finding, **causes.blame_change(view, principal, suspect)}
     counts = total, sum(map(len, visible.values())), sum(len(visible[name]) for name in named)
     rest = {task.service_id for task, _ in problems} - {services[name].id for name in named}
     for finding in _count_rest(code, counted_as, counts, "service"):
