@@ -4,14 +4,13 @@ Three fields of a finding need care:
 
 - `why` is the message: the problem, the suggested action, and a command that shows details.
 - `fixes` lists suggested commands. One that must be typed on a certain machine belongs here, and
-  never into the message: only a fix says where, and whether it needs root.
+  never into the message: only a fix says where, and whether it needs root (see `machine_fixes`).
 - `objects` lists the affected objects, such as secrets and nodes. Include only objects that the
   message names, so that the list discloses nothing extra.
 """
 
 import shlex
-from collections.abc import Iterable
-from typing import Final, Literal
+from typing import Final
 
 from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
@@ -67,20 +66,3 @@ def fix(when: str, *words: str) -> Fix:
     `when` is the sentence that introduces the command, such as "If the node is gone, remove it".
     """
     return {"when": when, "command": shlex.join(("strongroom", *words))}
-
-
-def fix_on(kind: Literal["manager", "node"], names: Iterable[str], when: str, command: str) -> Fix:
-    """Build a suggestion to run `command` as root on the managers or nodes with these names.
-
-    Clients name the machines before `when`, as in "On node n1, start its agent".
-    """
-    return {
-        "when": when,
-        "command": command,
-        "on": {"kind": kind, "names": list(names), "as_root": True},
-    }
-
-
-def read_agent_log(when: str, nodes: Iterable[str]) -> Fix:
-    """Return the command that shows the agents' logs on `nodes`."""
-    return fix_on("node", nodes, when, "journalctl -u strongroom-agent")

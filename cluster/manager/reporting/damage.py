@@ -21,12 +21,13 @@ from strongroom.cluster.control.operations.upgrade import (
     outdated_managers,
 )
 from strongroom.cluster.control.policy import Principal, Role, sees_all
-from strongroom.cluster.control.rules.findings import about, fix_on, unhealthy
+from strongroom.cluster.control.rules.findings import about, unhealthy
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.machine_fixes import CHECK_MANAGER, fix_on
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import View
@@ -125,7 +126,7 @@ def damage_findings(
             f"other managers report damaged data: {', '.join(names)}",
             about("cluster"),
             step=f"see {PAGE}",
-        ) | {"fixes": [fix_on("manager", names, "See which", "strongroom status --admin-socket")]}
+        ) | {"fixes": [fix_on("manager", names, "See which", CHECK_MANAGER)]}
 
 
 def _is_wholly_damaged(view: View, kind: str) -> bool:

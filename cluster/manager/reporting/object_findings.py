@@ -37,6 +37,7 @@ from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Fin
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.protocol.lifetimes import RENEW_RARELY, RENEWAL_RESTARTS, SERVICE_TTL_S
+from strongroom.cluster.protocol.machine_fixes import fix_on, read_agent_log
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -440,9 +441,9 @@ def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str
 def _list_agent_fixes(names: list[str]) -> list[Fix]:
     start = "systemctl start strongroom-agent"
     return [
-        findings.fix_on("node", names, "Start the agent, if it has stopped", start),
+        fix_on("node", names, "Start the agent, if it has stopped", start),
         # The log also names the command for a manager that has a new address.
-        findings.read_agent_log("If it runs, read its log", names),
+        read_agent_log("If it runs, read its log", names),
     ]
 
 

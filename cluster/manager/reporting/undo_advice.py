@@ -9,11 +9,12 @@ detected the problem.
 `propose_undo` returns the command that undoes that rollout. When in doubt, no command is suggested.
 """
 
-from strongroom.cluster.control.rules.findings import fix, fix_on
+from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks
 from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.machine_fixes import fix_on
 from strongroom.cluster.protocol.task_states import State
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.services import ServiceRecord, SpecResult

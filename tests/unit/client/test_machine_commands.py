@@ -3,8 +3,9 @@
 import pytest
 
 from strongroom.cluster.client.machine_commands import RUNNER_VARIABLE, place_fixes
-from strongroom.cluster.control.rules.findings import fix, fix_on
+from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.protocol import dev_paths
+from strongroom.cluster.protocol.machine_fixes import fix_on
 
 START = fix_on("node", ["n1", "n2"], "Start the agent", "systemctl start strongroom-agent")
 
