@@ -235,7 +235,7 @@ class Duties:
         for node_id, status in orphans.items():
             since = self._orphaned_since.setdefault(node_id, now)
             if now - since >= ORPHAN_AFTER_S:
-                await mark_down(self.store, status, self.clock, (guard,))
+                await mark_down(self.store, status, self.clock, (guard,), by=self.principal.name)
 
     async def _fetch_live_managers(self) -> frozenset[ManagerId]:
         """Return the ids of the managers that are running, according to the storage engine.

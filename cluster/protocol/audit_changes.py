@@ -1,4 +1,4 @@
-"""The settings in an audit entry's changes that are not named after a flag, and that code reads."""
+"""The words in audit entries that code reads: a few settings of their changes, and actions."""
 
 from typing import Final
 
@@ -12,3 +12,9 @@ UNLOCK_KEY: Final = "unlock-key"
 """An unlock key, as `NAME:ID`, that was added or removed, or that unlocked a manager."""
 CUT: Final = "cut"
 """Ends a list that is incomplete. The new value is the number of changes that were left out."""
+
+ANY_NAME: Final = "*"
+"""As in `secret/*`, stands for the objects of a merged refusal that did not fit into its list."""
+NODE_DOWN: Final = "node.down"
+NODE_READY: Final = "node.ready"
+"""These two are the actions of a node's loss and return."""

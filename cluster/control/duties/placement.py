@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from strongroom.cluster.control import node_outages
 from strongroom.cluster.control.duties import sweep
 from strongroom.cluster.control.duties.planner import Planner
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder, Pause, ReconcileLoop
@@ -35,7 +36,6 @@ from strongroom.cluster.protocol.errors import AlreadyExists, StaleVersion, Unav
 from strongroom.cluster.store.records.audit import AuditChange
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.kinds import Kind  # loaded in any case
-from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View, ViewChange
@@ -70,6 +70,7 @@ Delivering tasks to nodes takes far longer than storing them. Without the pause,
 pile up and delay secret rotations. Busy managers write more slowly, so they also pause longer.
 """
 LONGEST_PAUSE_S: Final = 0.5
+_PLACEMENT: Final = Resource("placement")
 
 
 class PlacementDuty:
@@ -236,12 +237,15 @@ class PlacementDuty:
         view = self._store.view
         for node_ids in _split_into_batches(down, TASKS_PER_WRITE):
             overdue = [view.node_statuses[i] for i in node_ids if is_awaited(view, i)]
-            steps = [
-                Replace(status, _as_down(status.record, self._clock.now_s())) for status in overdue
-            ]
-            if steps:
-                detail = f"{len(steps)} nodes did not return"
-                await self._commit(steps, Action.PLACEMENT_CHANGE, detail)
+            if not overdue:
+                continue
+            by, now_s = self._holder.principal.name, self._clock.now_s()
+            losses = [node_outages.write_loss(view, status, by, now_s) for status in overdue]
+            steps = [step for loss in losses for step in loss.steps]
+            detail = f"{len(steps)} nodes did not return"
+            write = self._holder.write(steps, Action.PLACEMENT_CHANGE, _PLACEMENT, detail)
+            entries = (*write.audit, *(entry for loss in losses for entry in loss.audit))
+            await self._store.commit(dataclasses.replace(write, audit=entries))
 
     async def _commit_tasks(self, steps: Iterable[Step], word: str) -> None:
         distinct = _distinct(steps)
@@ -249,7 +253,7 @@ class PlacementDuty:
         if not tasks:
             return
         detail = f"{word} {len(tasks)}: {' '.join(task.id for task in tasks[:4])}"
-        write = self._holder.write(distinct, Action.PLACEMENT_CHANGE, Resource("placement"), detail)
+        write = self._holder.write(distinct, Action.PLACEMENT_CHANGE, _PLACEMENT, detail)
         # A task has only ids, so the usual comparison of records cannot name its service and node.
         view, is_placed = self._store.view, word == "placed"
         changes = tuple(_describe_task(view, task, is_placed=is_placed) for task in tasks)
@@ -303,10 +307,6 @@ def _pause_after_s(computing_s: float) -> float:
 def _with_heartbeat(stored: Stored[ClusterRecord], now_s: float) -> ClusterRecord:
     outages = with_current_outage(stored.record, now_s).outages[-MAX_OUTAGES:]
     return msgspec.structs.replace(stored.record, alive_at=now_s, outages=outages)
-
-
-def _as_down(status: NodeStatusRecord, now_s: float) -> NodeStatusRecord:
-    return msgspec.structs.replace(status, state=NodeState.DOWN, since=now_s)
 
 
 def _creation_steps(view: View, task: TaskRecord) -> list[Step]:

@@ -65,6 +65,8 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The operator who created the node's join token."""
     reserved_for: tuple[str, ...] = ()
     """If set, the node takes only services with one of these labels (`KEY=VALUE`)."""
+    is_evicted: bool = False
+    """Whether the node was removed by `node evict`. Not recorded before store format 9."""
 
     @property
     def waits(self) -> bool:
@@ -79,6 +81,9 @@ class NodeState(StrEnum):
     READY = "ready"
     DOWN = "down"
 
+
+UNRESPONSIVE: Final = "unresponsive"
+"""How lists show a node whose agent has a session, but does not acknowledge its deliveries."""
 
 MAX_LOST_VERSIONS: Final = 100
 """The maximum number of lost versions that are stored in one node's status record."""
@@ -166,6 +171,16 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the agent enforces image signing policies; None if that is not recorded yet."""
     is_agent_too_old: bool = False
     """Whether the managers have refused the agent of `agent_version` since the last session."""
+    lost_at: float | None = None
+    """When the node was last marked as down."""
+    losses: int = 0
+    """How often in a row it was marked as down; see `control.node_outages`."""
+
+    @property
+    def shown_state(self) -> str:
+        """`state`, or `UNRESPONSIVE`. Placement and deliveries go by `state` alone."""
+        is_hung = self.state is NodeState.READY and self.unacknowledged_since is not None
+        return UNRESPONSIVE if is_hung else self.state.value
 
 
 class OperatorRole(StrEnum):

@@ -50,7 +50,7 @@ EXCLUDED_FIELDS = {
         "HookRecord": "added_at",
         "ImageSignatureRecord": "format names signed_at withdrawn_by",
         "ManagerRecord": "joined_at peer_address",
-        "NodeRecord": "availability_by public_keys",
+        "NodeRecord": "availability_by public_keys is_evicted",
         "OperatorRecord": "claim",
         "RecoveryKeyRecord": "public_key",
         "RolloutRecord": "what secret_id version service_id spec_number started_at started_by",
