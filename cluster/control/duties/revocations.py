@@ -43,8 +43,7 @@ class Revoker:
         begun = msgspec.structs.replace(owed, attempts=attempts, next_try_at=next_try_at)
         request = _call_request(owed)
         steps = [Replace(stored, with_revocation(secret, begun))]
-        detail = f"hook {owed.hook} is told to revoke version {owed.version}"
-        await self.holder.store.commit(self._write(secret, owed, steps, detail))
+        await self.holder.store.commit(self._write(secret, owed, steps, describe_call(request)))
         try:
             outcome = await self.caller.call(secret, request)
         except (HookFailed, IntegrityError) as error:
@@ -65,7 +64,7 @@ class Revoker:
         if current is None or all(revocation.operation != failed.operation for revocation in owed):
             return None  # abandoned, or primary again
         steps = [Replace(current, with_revocation(current.record, failed))]
-        return self._write(secret, failed, steps, f"version {failed.version} is not revoked")
+        return self._write(secret, failed, steps, describe_result(failed.version, None))
 
     def _record_success(
         self, view: View, secret: SecretRecord, owed: OwedRevocation, outcome: CallOutcome
@@ -81,8 +80,7 @@ class Revoker:
         if rotation is not None and rotation.record.step is RotationStep.DONE:
             # Its error says that the version was not revoked.
             steps.append(Replace(rotation, msgspec.structs.replace(rotation.record, error="")))
-        result = "is revoked" if outcome.revoked else "has the value of a version in use"
-        return self._write(secret, owed, steps, f"version {owed.version} {result}")
+        return self._write(secret, owed, steps, describe_result(owed.version, outcome))
 
     def _write(
         self, secret: SecretRecord, owed: OwedRevocation, steps: Sequence[Step], detail: str
@@ -90,6 +88,21 @@ class Revoker:
         resource = Resource(Kind.SECRET.value, secret.name)
         detail = f"{owed.operation}: {detail}"
         return self.holder.write(steps, Action.ROTATION_STEP, resource, detail)
+
+
+def describe_call(request: CallRequest) -> str:
+    """Return the audit log's words for a call. A revocation names the version that it revokes."""
+    if request.revokes is None:
+        return f"hook {request.hook} is told {request.action.value} of version {request.new}"
+    return f"hook {request.hook} is told to revoke version {request.revokes}"
+
+
+def describe_result(version: VersionNumber, outcome: CallOutcome | None) -> str:
+    """Return the audit log's words for a revocation's `outcome`, which is None after a failure."""
+    if outcome is None:
+        return f"version {version} is not revoked"
+    result = "is revoked" if outcome.revoked else "has the value of a version in use"
+    return f"version {version} {result}"
 
 
 def _call_request(owed: OwedRevocation) -> CallRequest:

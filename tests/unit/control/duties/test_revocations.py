@@ -13,6 +13,7 @@ from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
+from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex
 from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
@@ -315,3 +316,25 @@ async def test_list_of_passwords_not_managed_by_strongroom_is_marked_outdated_af
     (shown,) = rotating.inspect_rotation()["other_passwords"]
     assert "before version 3 was added, so remove nothing by its number" in shown
     assert shown in rotating.findings()[0]
+
+
+async def list_revocation_details(rotating: RotationLab) -> list[str]:
+    index = AuditIndex(rotating.control.store)
+    await index.refresh()
+    records = await index.read(index.oldest_first(0, MAX_RUN))
+    details = (entry.detail for placed in records for entry in placed.record.entries)
+    return [detail.partition(": ")[2] for detail in details if "revoke" in detail]
+
+
+async def test_audit_entries_about_a_revocation_name_the_revoked_version(rotating: RotationLab):
+    await rotate(rotating)
+    assert await list_revocation_details(rotating) == [
+        "hook party is told to revoke version 1",
+        "done; version 1 is revoked",
+    ]
+
+
+async def test_audit_entry_of_a_failed_revocation_names_the_version(rotating: RotationLab):
+    rotating.party.refuses.add(RETIRE)
+    await rotate(rotating)
+    assert "retire; version 1 is not revoked" in await list_revocation_details(rotating)
