@@ -1,9 +1,9 @@
 """Batches refused requests for the audit log, so that a flood of them cannot fill the store.
 
 Refusals are collected for a time window (`WINDOW`). Refusals with the same client, action and
-resource type are merged into one entry with a count. There are limits on the entries in memory and
-on the entries written per minute. Refusals beyond these limits are counted in one summary entry per
-window. Source: ADR 0011.
+resource type are merged into one entry, with a count and a list of the existing objects. There are
+limits on the entries in memory and on the entries written per minute. Refusals beyond these limits
+are counted in one summary entry per window. The lists have limits of their own. Source: ADR 0011.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.services.attachments import FORBIDDEN
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import errors
+from strongroom.cluster.protocol.audit_changes import ANY_NAME
 from strongroom.cluster.protocol.identity import Caller
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -31,6 +32,9 @@ WINDOW = timedelta(seconds=10)
 TABLE_SIZE = 256
 """The maximum number of distinct refusals in the buffer. Further refusals are only counted."""
 ENTRIES_PER_MINUTE = 60
+OBJECTS_PER_ENTRY = 200
+OBJECTS_PER_MINUTE = 1_000
+"""The limit for the lists of all entries. Beyond it, each entry still lists its first object."""
 LAST_FLUSH_S = 2.0
 """The timeout for writing buffered refusals to the audit log when a manager shuts down."""
 SUMMARY_CALLER = "many"
@@ -58,6 +62,17 @@ def _get_extra_key(entry: AuditEntry) -> str:
     return ""
 
 
+def _cut_objects(objects: Iterable[str], limit: int) -> tuple[str, ...]:
+    """Return the first `limit` distinct objects, and a wildcard for each kind that lost some.
+
+    A search for any object of that kind finds the wildcard. So a caller cannot hide an attempt
+    behind many others.
+    """
+    distinct = list(dict.fromkeys(objects))
+    wildcards = (f"{name.partition('/')[0]}/{ANY_NAME}" for name in distinct[limit:])
+    return tuple(dict.fromkeys((*distinct[:limit], *wildcards)))
+
+
 class Refusals:
     """Buffers refused requests in memory, and periodically writes them to the audit log."""
 
@@ -67,6 +82,7 @@ class Refusals:
         self._overflow = 0
         self._minute_started_s = clock.monotonic_s()
         self._written_this_minute = 0
+        self._listed_this_minute = 0
 
     def note(self, entry: AuditEntry) -> None:
         """Buffer a refused request's audit entry. At most `TABLE_SIZE` entries are buffered."""
@@ -76,7 +92,10 @@ class Refusals:
             # The first address would blame one machine for the requests of another.
             address = counted.address if counted.address == entry.address else ""
             count = counted.count + entry.count
-            self._table[key] = msgspec.structs.replace(counted, count=count, address=address)
+            objects = _cut_objects((*counted.objects, *entry.objects), OBJECTS_PER_ENTRY)
+            self._table[key] = msgspec.structs.replace(
+                counted, count=count, address=address, objects=objects
+            )
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
         else:
@@ -110,7 +129,7 @@ class Refusals:
         self._table.clear()
         allowance = self._allowance()
         over += sum(entry.count for entry in entries[allowance:])
-        entries = entries[:allowance]
+        entries = [self._limit_objects(entry) for entry in entries[:allowance]]
         self._written_this_minute += len(entries)
         if over:
             entries.append(self._summary(over))
@@ -153,10 +172,17 @@ class Refusals:
         for entry in entries:
             self.note(entry)
 
+    def _limit_objects(self, entry: AuditEntry) -> AuditEntry:
+        room = min(OBJECTS_PER_ENTRY, OBJECTS_PER_MINUTE - self._listed_this_minute)
+        objects = _cut_objects(entry.objects, max(room, 1))
+        self._listed_this_minute += len(objects)
+        return msgspec.structs.replace(entry, objects=objects)
+
     def _allowance(self) -> int:
         now_s = self._clock.monotonic_s()
         if now_s - self._minute_started_s >= timedelta(minutes=1).total_seconds():
-            self._minute_started_s, self._written_this_minute = now_s, 0
+            self._minute_started_s = now_s
+            self._written_this_minute = self._listed_this_minute = 0
         return max(0, ENTRIES_PER_MINUTE - self._written_this_minute)
 
     def _summary(self, count: int) -> AuditEntry:

@@ -27,8 +27,8 @@ from strongroom.cluster.store.start_check import checkpoint_of
 MAX_OPENED: Final = 10_000
 """The size limit of the cache of opened (decrypted) audit records.
 
-Records, their log entries and the changes in those count towards it. Each takes a few hundred
-bytes.
+Records, their log entries, and the changes and objects in those count towards it. Each takes a few
+hundred bytes.
 """
 MAX_RUN: Final = 500
 """The maximum number of audit records to pass to one call of `AuditIndex.read`.
@@ -142,7 +142,8 @@ class AuditIndex:
 
     def _add_to_cache(self, read: Sequence[Placed]) -> None:
         entries = [entry for placed in read for entry in placed.record.entries]
-        count = len(read) + len(entries) + sum(len(entry.changes) for entry in entries)
+        items = sum(len(entry.changes) + len(entry.objects) for entry in entries)
+        count = len(read) + len(entries) + items
         if self._opened_size + count > MAX_OPENED:
             self._opened, self._opened_size = {}, 0
         self._opened.update((placed.position, placed) for placed in read)

@@ -92,6 +92,11 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Generation 0 means that the record was removed. At startup, a manager verifies the store against
     these pairs.
     """
+    objects: tuple[str, ...] = ()
+    """The existing objects that the refused requests were about, such as `secret/db`.
+
+    If the list was cut, it has `secret/*` for the secrets that were left out, and so on.
+    """
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

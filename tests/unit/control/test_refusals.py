@@ -8,8 +8,11 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
+from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.refusals import (
     ENTRIES_PER_MINUTE,
+    OBJECTS_PER_ENTRY,
+    OBJECTS_PER_MINUTE,
     SUMMARY_ACTION,
     TABLE_SIZE,
     Refusals,
@@ -19,7 +22,7 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import AuditEntry, audit_stream
 from tests.harness.components.audit_chains import verify_chain
 from tests.harness.fakes.clock import ManualClock
-from tests.unit.control.lab import AUDITOR, ControlLab
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
 
 def build_refusal(caller: str, resource: str = "secret/x") -> AuditEntry:
@@ -137,10 +140,12 @@ def test_merged_refusals_have_an_address_only_if_all_came_from_it(clock: ManualC
     own, other = "192.0.2.1", "192.0.2.2"
     assert merge(own, own) == (2, own)
     assert merge(other, own, other) == (3, "")
+
     # The control: a merge that only counts would blame the first address for all.
-    with mock.patch(
-        "msgspec.structs.replace", lambda first, count, **_: replace(first, count=count)
-    ):
+    def replace_all_but_address(entry: AuditEntry, **fields: object) -> AuditEntry:
+        return replace(entry, **{**fields, "address": entry.address})
+
+    with mock.patch("msgspec.structs.replace", replace_all_but_address):
         assert merge(other, own, own) == (3, other)
 
 
@@ -151,3 +156,61 @@ async def test_refused_change_is_logged_with_its_address_but_without_changes(lab
         await lab.secrets.remove(lab.context(auditor), "db")
     (entry,) = lab.refusals.take()
     assert (entry.address, entry.changes) == ("192.0.2.1", ())
+
+
+async def try_to_remove(lab: ControlLab, name: str) -> str:
+    with pytest.raises(PermissionDenied) as refused:
+        await lab.secrets.remove(lab.context(DEPLOYER), name)
+    return refused.value.message
+
+
+@pytest.mark.threat("T-14")
+async def test_made_up_names_cannot_push_an_existing_object_out_of_a_merged_refusal(lab):
+    for name in ("a", "b"):
+        await lab.create_secret(name)
+    made_up = [f"none-{number}" for number in range(OBJECTS_PER_ENTRY)]
+    for name in (*made_up, "a", "A", "b", "a"):
+        await try_to_remove(lab, name)
+    (entry,) = lab.refusals.take()
+    assert entry.count == OBJECTS_PER_ENTRY + 4
+    assert entry.objects == ("secret/a", "secret/b")
+
+
+async def test_refused_caller_gets_one_message_and_one_revision_whether_the_object_exists(lab):
+    await lab.create_secret("db")
+    await lab.refusals.flush(lab.store)
+    outcomes = set()
+    for name in ("db", "none"):
+        before, message = lab.view.revision, await try_to_remove(lab, name)
+        await lab.refusals.flush(lab.store)
+        outcomes.add((message, lab.view.revision - before))
+    assert len(outcomes) == 1
+
+
+async def test_refusal_lists_a_node_by_name_even_if_its_record_is_damaged(lab: ControlLab):
+    node_id = await lab.join("n1")
+    lab.view.nodes.poison("a test")
+    lab.view.names.poison("a test")
+    for name in (node_id, "N1", "n2"):
+        with pytest.raises(PermissionDenied):
+            lab.requests.check(DEPLOYER, Action.NODE_REMOVE, Resource("node", name))
+    (entry,) = lab.refusals.take()
+    assert entry.objects == ("node/n1",)
+
+
+@pytest.mark.threat("T-14")
+def test_lists_of_refused_objects_are_limited_and_say_when_they_are_cut(clock: ManualClock):
+    refusals, names = Refusals(clock), [f"secret/{n}" for n in range(2 * OBJECTS_PER_ENTRY)]
+
+    def take_flood(callers: int) -> tuple[AuditEntry, ...]:
+        for caller in range(callers):
+            for name in names:
+                refusals.note(replace(build_refusal(f"c{caller}"), objects=(name,)))
+        return refusals.take()
+
+    entries = (*take_flood(10), *take_flood(10))
+    assert {(e.objects[0], e.objects[-1]) for e in entries} == {("secret/0", "secret/*")}
+    assert sum(len(entry.objects) for entry in entries) <= OBJECTS_PER_MINUTE + 2 * len(entries)
+    clock.advance(timedelta(minutes=1))
+    (entry,) = take_flood(1)
+    assert entry.objects == (*names[:OBJECTS_PER_ENTRY], "secret/*")

@@ -9,6 +9,7 @@ guard against all three problems.
     remaining_reach         what a team can still access after it has lost a grant
     record_changes          what a write changes, for the audit log
     audited_settings        the fields that the audit log may show
+    existing_objects        whether a refused request named an object that exists
     right_changes           the text in an audit entry's `detail` for a change of rights
     leftovers               tokens, keys and other access that a removed operator created
     waiting_rights          rights that a restore suspends until an admin admits them

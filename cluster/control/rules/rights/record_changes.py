@@ -98,7 +98,7 @@ def _compare_records(
             getattr(before, "versions", ()), getattr(after, "versions", ())
         )
     differences += _compare_fields(before, after)
-    name = _name_object(record)
+    name = name_object(record)
     return [AuditChange(name, *difference) for difference in differences]
 
 
@@ -119,7 +119,7 @@ def _unless_removed(record: Record | None) -> Record | None:
     return None if is_removed else record
 
 
-def _name_object(record: Record) -> str:
+def name_object(record: Record) -> str:
     """Return the name under which an investigator searches for the record's object."""
     if record.kind in _NO_OBJECTS or record.kind is Kind.CLUSTER:
         return record.id
