@@ -16,7 +16,7 @@ from strongroom.cluster.control.operations import receipt_limits
 from strongroom.cluster.control.operations.exposed_values import ExposedValues, Versions
 from strongroom.cluster.control.operations.nodes import scheduled_primary
 from strongroom.cluster.control.operations.secrets import SECRETS
-from strongroom.cluster.control.policy import Action, Principal, Resource
+from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.delivery.receipts import (
     EVICTED,
@@ -29,6 +29,7 @@ from strongroom.cluster.control.rules.delivery.receipts import (
     must_rotate,
     namesakes,
     node_state,
+    secret_namesakes,
     version_state,
 )
 from strongroom.cluster.control.rules.exposure import eviction_damage, lost_exposure
@@ -60,16 +61,15 @@ class NodePage:
     after: str = ""
     """The pagination cursor: the name of the last node on the previous page."""
     part: str = ""
-    """A filter: only nodes whose name contains this text are listed."""
+    """A filter: only nodes whose name contains this text, in any case, are listed."""
 
     def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.ReceiptPaging]:
         """Select this page from the nodes that are named in `receipts`.
 
         Returns the page's node names, and the pagination fields for the API response.
         """
-        found = sorted(
-            {receipt.node_name for receipt in receipts if self.part in receipt.node_name}
-        )
+        nodes = {receipt.node_name for receipt in receipts}
+        found = sorted(name for name in nodes if self.part.lower() in name.lower())
         names = [name for name in found if name > self.after][: self.limit]
         more = names[-1] if names and names[-1] != found[-1] else None
         return frozenset(names), {"nodes_found": len(found), "nodes_next": more}
@@ -119,9 +119,10 @@ class Exposure:
             for receipt in view.scan_receipts("secret", secret_id)
             if version is None or receipt.version == version
         ]
+        found_name = secret.name if secret is not None else receipts_name(receipts, name)
+        same_name = secret_namesakes(view, secret_id, found_name) if sees_all(principal) else []
         view = receipt_limits.freeze_view(view)
         counted = await _count_by_version(secret, receipts)
-        found_name = secret.name if secret is not None else receipts_name(receipts, name)
         paged: api.ReceiptPaging = {}
         if nodes is not None:
             names, paged = NodePage(nodes, nodes_after, node).of(receipts)
@@ -143,6 +144,7 @@ class Exposure:
             "versions_left_out": 0,
             "incomplete": may_lack_receipts(view, secret.created_at if secret else 0.0),
             **paged,
+            "same_name": same_name,
         }
         if max_bytes is None or receipt_limits.json_size(response) <= max_bytes:
             return response
@@ -175,7 +177,9 @@ class Exposure:
             outcomes = eviction_damage.with_damaged_secrets(view, node_id, outcomes)
         reused = exposed.reused(issued) if held != issued else ()
         preview = _preview_eviction(view, held)
-        stranded = list_stranded(view, node_id, list_services_on(view, node_id))
+        placed = list_services_on(view, node_id)
+        stranded = list_stranded(view, node_id, placed)
+        services = sorted(stored.record.name for stored in view.services.intact(frozenset(placed)))
         view = receipt_limits.freeze_view(view)
         receipts = await receipt_limits.sort_paced(receipts, attrgetter("id"))
         response: api.NodeExposure = {
@@ -183,6 +187,7 @@ class Exposure:
             "eviction": preview,
             "secrets": outcomes,
             "stranded": stranded,
+            "services": services,
         }
         return await _with_receipts(view, response, receipts, reused, max_bytes)
 

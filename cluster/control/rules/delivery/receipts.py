@@ -101,6 +101,14 @@ def namesakes(view: View, node_id: ids.NodeId, name: str) -> list[str]:
     )
 
 
+def secret_namesakes(view: View, secret_id: str, name: str) -> list[str]:
+    """Return the ids of the secrets that have or had `name` and were delivered, except `secret_id`.
+
+    They may have been another team's, so show them only to those who see every secret.
+    """
+    return [other for other in view.receipts.secrets_called(name) if other != secret_id]
+
+
 def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> str:
     """Return the state of version `number` of `secret`, such as "primary" or "destroyed".
 

@@ -362,3 +362,25 @@ async def test_secret_where_command_hides_other_teams_service_names_from_a_deplo
     for name in ("red", "blue"):
         await lab.services.remove(lab.context(), name)
     assert get_receipts(await lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"
+
+
+async def test_earlier_secret_of_the_same_name_is_named_only_to_those_who_see_all(lab: DispatchLab):
+    await deliver(lab, await lab.deploy_service("db"))
+    old = await lab.exposure.where(AUDITOR, "db")
+    assert old["same_name"] == []
+    await lab.remove_service("red")
+    await lab.secrets.remove(lab.context(), "db")
+    await lab.create_secret("db", team="red")
+    assert (await lab.exposure.where(AUDITOR, "db"))["same_name"] == [old["id"]]
+    assert (await lab.exposure.where(DEPLOYER, "db"))["same_name"] == []
+    assert len(get_receipts(await lab.exposure.where(AUDITOR, old["id"]))) == 1
+    for _ in range(3):  # the receipts are closed, marked and deleted
+        lab.clock.advance(RECEIPT_RETENTION_S + 7_200)
+        await lab.run_rounds(lab.duty())
+    assert (await lab.exposure.where(AUDITOR, "db"))["same_name"] == []
+
+
+async def test_node_report_lists_its_services_and_a_search_for_it_ignores_case(lab: DispatchLab):
+    await deliver(lab, await lab.deploy_service("db"))
+    assert (await lab.exposure.of_node(AUDITOR, "node-of-red"))["services"] == ["red"]
+    assert (await lab.exposure.where(AUDITOR, "db", nodes=5, node="OF-RED"))["nodes_found"] == 1
