@@ -30,7 +30,9 @@ def to_search_term(name: str, text: str) -> str:
 
     Raises InvalidRequest for any other credential, which no entry could match.
     """
-    if name == "resource" and (token := _TOKEN.fullmatch(text.strip())):
+    # Copied text often has blanks around it, and the web page shortens a request id with "…".
+    text = text.strip().removesuffix("…")
+    if name == "resource" and (token := _TOKEN.fullmatch(text)):
         return f"join-token/{token[1]}"
     if redact(text) != text:
         raise InvalidRequest(

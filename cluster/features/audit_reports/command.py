@@ -20,7 +20,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TextIO
 
 from strongroom.cluster.cli.shared import arguments
-from strongroom.cluster.client.audit_entries import describe_changes
+from strongroom.cluster.client.audit_entries import (
+    describe_changes,
+    describe_name_reuse,
+    with_exact_detail,
+)
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -38,7 +42,6 @@ from strongroom.cluster.client.output import (
     waiting_for,
     warn,
 )
-from strongroom.cluster.client.summaries import with_delivery_names
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.credential_texts import to_search_term
@@ -182,18 +185,22 @@ def _add_filters(verb: arguments.Parser) -> None:
         "--action",
         type=arguments.not_empty,
         metavar="ACTION",
-        help="only this action, such as secret.rotate, or those that begin with a word such as "
-        "`secret`; with --resource secret/NAME, `secret` also matches its hooks and rotations",
+        help="only this action, such as secret.rotate, or those with a word such as `secret` or "
+        "`rotate`; with --resource secret/NAME, `secret` also matches its hooks and rotations",
     )
     verb.add_argument(
         "--resource",
         type=arguments.not_empty,
         metavar="WHAT",
         help="only the history of this object, such as secret/db, node/n1 or join-token/ID; "
-        "`secret` matches all secrets; a whole token is replaced by its id",
+        "`secret` matches all secrets, and `db` all objects of that name; a whole token is "
+        "replaced by its id",
     )
     verb.add_argument(
-        "--request-id", type=arguments.not_empty, metavar="ID", help="only the request with this id"
+        "--request-id",
+        type=arguments.not_empty,
+        metavar="ID",
+        help="only the request with this id, of which the beginning is enough",
     )
     verb.add_switch("--refused", help="only refused requests")
 
@@ -251,7 +258,9 @@ def _fetch_pages(
     and `limit` is the maximum number of entries per page.
     """
     for name in ("caller", "action", "resource", "request_id"):
-        setattr(args, name, to_search_term(name, getattr(args, name) or ""))
+        text = getattr(args, name) or ""
+        # A blank filter is sent as it is, and refused: it must not turn into "everything".
+        setattr(args, name, to_search_term(name, text) or text)
     args.caller = _prepare_names(args).resolve_caller(args.caller)  # once, also for --follow
     while True:
         request = api.read_audit(
@@ -272,9 +281,19 @@ def _fetch_pages(
             return
 
 
+def _warn_of_reused_name(pages: Iterable[api.AuditPage]) -> Iterator[api.AuditPage]:
+    """Yield `pages`, and warn once if they are about two secrets with one name."""
+    has_warned = False
+    for page in pages:
+        if not has_warned and (reused_at := page.get("name_reused_at")):
+            has_warned = True
+            warn(describe_name_reuse(reused_at))
+        yield page
+
+
 def _fetch_entries(args: Namespace, connection: Connection) -> Iterator[api.AuditLogEntry]:
     times, has_warned = _resolve_times(args, connection), False
-    for page in _fetch_pages(args, connection, times):
+    for page in _warn_of_reused_name(_fetch_pages(args, connection, times)):
         checkpoint = page.get("checkpoint")
         # Some of the requested entries may be in export files only. Both times are UTC.
         if not has_warned and checkpoint and times[0][:_SECOND] < checkpoint["at"][:_SECOND]:
@@ -295,7 +314,8 @@ def _tail(args: Namespace) -> None:
     last: list[api.AuditLogEntry] = []
     up_to = 0
     limit = min(args.lines, api.MAX_ENTRIES)
-    for page in _fetch_pages(args, connection, times, order="newest", limit=limit):
+    pages = _fetch_pages(args, connection, times, order="newest", limit=limit)
+    for page in _warn_of_reused_name(pages):
         up_to = max(up_to, page.get("up_to", 0))
         last += page["entries"]
         if len(last) >= args.lines:
@@ -332,11 +352,9 @@ def _query(args: Namespace) -> None:
 
 def _explain_wrong_filter(args: Namespace) -> str:
     """Return the correction for a filter that matches no entry of any log, or ""."""
-    if args.resource and "/" not in args.resource:
-        return "write an object with its kind, such as secret/NAME or service/NAME"
     if args.resource.startswith("token/"):
         return "the kind of a token is join-token, as in join-token/ID"
-    if args.action in {"node.evict", "node.drain", "node.activate"}:
+    if args.action.removeprefix("node.") in {"evict", "drain"} or args.action == "node.activate":
         return "an eviction has the action node.remove, and a drain or its end node.update"
     return ""
 
@@ -362,7 +380,7 @@ def _print_entries(
         elif args.quiet:
             say(cell(entry.get("position")))
         else:
-            say("  ".join(_columns(with_delivery_names(entry))))
+            say("  ".join(_columns(with_exact_detail(entry))))
 
 
 def _columns(entry: api.AuditLogEntry) -> list[str]:

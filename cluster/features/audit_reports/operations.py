@@ -38,10 +38,12 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, autho
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.features.audit_reports import former_authorities, subjects
 from strongroom.cluster.features.audit_reports.deliveries import Delivery, DeliveryNames
+from strongroom.cluster.features.audit_reports.reused_names import NameReuse
 from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
+from strongroom.cluster.protocol.audit_changes import ANY_NAME
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -50,6 +52,7 @@ from strongroom.cluster.store.audit_chain import open_audit_record
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex, Place, Placed
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
+from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import ChainSummary, checkpoint_of, summarize_chains
 from strongroom.cluster.store.steps import Write
@@ -59,7 +62,7 @@ RESOURCE: Final = Resource("audit")
 SCAN_RECORDS: Final = 2_000
 """The maximum number of audit records per request. Clients continue with `cursor`."""
 PAGE_CHANGE_BYTES: Final = 2 * 1024 * 1024
-"""A page ends once its entries' changes have this size, because clients refuse a huge response."""
+"""A page ends once its entries' lists have this size, because clients refuse a huge response."""
 AUDIT_INTERVAL_S: Final = 600.0
 """The minimum time between audit entries for the same query by the same caller.
 
@@ -102,22 +105,24 @@ class AuditFilter:
     address matches the requests that came from it.
     """
     action: str = ""
-    """The action to match, such as `secret.rotate`, or a prefix such as `secret`.
+    """The action to match, such as `secret.rotate`, or one of its words: `secret` or `rotate`.
 
-    The prefix `config` also matches deliveries of configs to nodes. If the prefix is the kind of
+    The word `config` also matches deliveries of configs to nodes. If the word is the kind of
     the object in `resource`, it matches every action on that object, such as `hook.use`.
     """
     resource: str = ""
-    """The resource to match, such as `secret/db`, or a resource type such as `secret`.
+    """The resource to match, such as `secret/db`, or only its type or its name: `secret` or `db`.
 
     Entries that involve the resource indirectly match too. For a secret, these are:
 
     - any entry that changed the secret, such as an automatic retirement;
     - deliveries of the secret to a node;
     - comparisons of the secret with a given value;
-    - service changes that add or remove the secret.
+    - service changes that add or remove the secret;
+    - merged refusals that list the secret, or whose list of secrets was cut.
     """
     request_id: str = ""
+    """The request id to match, or its beginning."""
     refused: bool = False
 
     def __post_init__(self) -> None:
@@ -146,23 +151,37 @@ class AuditFilter:
         elif node:
             callers += [f"node/{node}"] if "/node/" in f"/{entry.caller}" else []
             resources += [f"node/{node}"] if entry.resource.startswith("node/") else []
+        if entry.action == Action.ROTATION_STEP:
+            actions.append("rotate")  # a scheduled rotation has no other entry
         if self.resource:
             resources += subjects.list_changed_objects(entry)
-            if delivery is None and self.resource in resources:
-                actions.append(self.resource.partition("/")[0])
+            if delivery is None:
+                own = filter(self._is_object, (*resources, *entry.objects))
+                actions += (name.partition("/")[0] for name in own)
             resources += subjects.list_involved_objects(entry)
         return (
             (self.since is None or entry.at >= self.since)
             and (self.until is None or entry.at < self.until)
             and (not self.caller or any(_matches_end(name, self.caller) for name in callers))
-            and (not self.action or any(_matches_start(name, self.action, ".") for name in actions))
-            and (
-                not self.resource
-                or any(_matches_start(name, self.resource, "/") for name in resources)
-            )
-            and (not self.request_id or entry.request_id == self.request_id)
+            and (not self.action or any(map(self._matches_action, actions)))
+            and (not self.resource or any(map(self._matches_resource, resources)))
+            and entry.request_id.startswith(self.request_id)
             and not (self.refused and entry.allowed)
         )
+
+    def _matches_action(self, action: str) -> bool:
+        return self.action == action or self.action in action.split(".")
+
+    def _matches_resource(self, resource: str) -> bool:
+        return resource.startswith(f"{self.resource}/") or self._is_object(resource)
+
+    def _is_object(self, resource: str) -> bool:
+        """Return whether `resource` is, or may stand for, the object that the filter names."""
+        kind, _, name = resource.partition("/")
+        if name == ANY_NAME:
+            is_bare_name = "/" not in self.resource and self.resource not in Kind
+            return is_bare_name or self.resource.startswith(f"{kind}/")
+        return self.resource in {resource, name}
 
     def __str__(self) -> str:
         """Return the filter as text, for the audit entry that records the query."""
@@ -205,16 +224,25 @@ class AuditQuery:
         busy = "too many requests read the audit on this manager; try again later"
         with self._readers.occupy(principal, busy):
             await self._audit_read(principal, f"read {wanted}".rstrip())
-            page = await self._search(wanted, newest=newest, cursor=cursor, limit=limit)
-        return {**page, "checkpoint": _checkpoint_response(checkpoint_of(self._requests.store))}
+            reuse = NameReuse(wanted.resource)
+            found = await self._search(wanted, reuse, newest=newest, cursor=cursor, limit=limit)
+        page = api.AuditPage(
+            entries=found["entries"],
+            next=found["next"],
+            up_to=found["up_to"],
+            checkpoint=_checkpoint_response(checkpoint_of(self._requests.store)),
+        )
+        if reused_at := iso_time(reuse.find_time(self._requests.store.view)):
+            page["name_reused_at"] = reused_at
+        return page
 
     async def _search(
-        self, wanted: AuditFilter, *, newest: bool, cursor: int | None, limit: int
+        self, wanted: AuditFilter, reuse: NameReuse, *, newest: bool, cursor: int | None, limit: int
     ) -> api.AuditPosition:
         """Return one page of the audit entries that match `wanted`, starting after `cursor`.
 
         At most `SCAN_RECORDS` audit records are searched. A page never splits an audit record, so
-        it can have a few more entries than `limit`.
+        it can have a few more entries than `limit`. `reuse` is shown every entry that is searched.
         """
         up_to = await self._index.refresh()
         entries: list[api.AuditLogEntry] = []
@@ -225,9 +253,11 @@ class AuditQuery:
         for run in _split_into_runs(places):
             records = await self._index.read(run)
             for placed in reversed(records) if newest else records:
+                reuse.notice(placed.record.entries)
                 for entry in _matching_entries(placed, wanted, names, newest=newest):
                     entries.append(entry)
-                    change_bytes += len(msgspec.json.encode(entry.get("changes")))
+                    lists = entry.get("changes"), entry.get("objects")
+                    change_bytes += len(msgspec.json.encode(lists))
                 at = placed.position
                 if len(entries) >= min(limit, MAX_ENTRIES) or change_bytes >= PAGE_CHANGE_BYTES:
                     return _page_response(entries, at, up_to)
@@ -367,6 +397,8 @@ def _entry_response(
             }
             for change in entry.changes
         ]
+    if entry.objects:
+        response["objects"] = list(entry.objects)
     return response
 
 
@@ -401,10 +433,6 @@ def _checkpoint_response(checkpoint: AuditCheckpointRecord | None) -> api.AuditC
 
 def _matches_end(text: str, wanted: str) -> bool:
     return text == wanted or text.endswith(f"/{wanted}")
-
-
-def _matches_start(text: str, wanted: str, separator: str) -> bool:
-    return text == wanted or text.startswith(f"{wanted}{separator}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -49,6 +49,7 @@ def list_involved_objects(entry: AuditEntry) -> Iterator[str]:
     if entry.action == Action.SECRET_COMPARE and entry.allowed:
         yield from (f"secret/{name}" for name in compared_names(entry.detail))
     yield from described_resources(entry)
+    yield from entry.objects
     if entry.reason.startswith("join-token/"):
         yield entry.reason.partition(":")[0]
     if entry.action.startswith("team.") and not entry.changes:  # "member bob: none -> use"

@@ -70,6 +70,8 @@ class AuditLogEntry(TypedDict):
     changes: NotRequired[list[AuditChange]]
     node: NotRequired[str]
     reason: NotRequired[str]
+    objects: NotRequired[list[str]]
+    """The existing objects of the refused requests. `secret/*` stands for secrets left out."""
 
 
 class AuditCheckpoint(TypedDict):
@@ -101,6 +103,12 @@ class AuditPage(AuditPosition):
     """A page of audit entries, and the point up to which older entries were moved to files."""
 
     checkpoint: AuditCheckpoint | None
+    name_reused_at: NotRequired[str]
+    """When the secret in the filter `resource` was created, if an earlier secret had its name.
+
+    It is present on every page if the earlier secret's deliveries are still known, and otherwise
+    on the page that covers its removal.
+    """
 
 
 class ChainHead(TypedDict):

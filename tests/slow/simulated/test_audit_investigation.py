@@ -123,3 +123,30 @@ def test_eviction_differs_from_a_removal_and_leads_to_the_rotations_that_it_star
     assert "evict: yes; rotate: yes" in " ".join(evicted.split())
     assert "evict" not in removed
     assert "secret.rotate secret/db" in show(shell, "audit query --resource node/n9")
+
+
+def test_filters_can_be_copied_with_blanks_and_shortened_but_not_be_blank(incident) -> None:
+    _, shell = incident
+    flags = ("audit", "query", "--format=json")
+    created = json.loads(shell.ok(*flags, "--resource= db ", "--action=create ").splitlines()[0])
+    assert created["action"] == "secret.create"
+    assert json.loads(shell.ok(*flags, f"--request-id={created['request_id'][:8]}…")) == created
+    assert shell.run(*flags, "--caller= ").stdout == ""
+
+
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_history_says_that_an_earlier_secret_had_the_name(incident, is_delivered: bool) -> None:
+    cluster, shell = incident
+    name = f"reused-{is_delivered}"
+    history = ("audit", "query", f"--resource=secret/{name}", "--action=secret.create")
+    shell.ok("secret", "create", name, stdin=b"one")
+    if is_delivered:
+        cluster.add_agent(name="fresh")
+        shell.ok("service", "create", "reader", "--secret", name)
+        shell.ok("service", "rm", "reader")
+    assert shell.run(*history).stderr == ""
+    shell.ok("secret", "rm", name)
+    shell.ok("secret", "create", name, stdin=b"two")
+    assert shell.run(*history).stderr.count("an earlier secret had this name") == 1
+    # The newest page ends before the removal, so only the receipts can tell.
+    assert ("earlier" in shell.run("audit", "tail", "-n1", history[2]).stderr) is is_delivered

@@ -137,3 +137,18 @@ def test_drain_shows_which_services_moved_and_an_evicted_node_that_it_called(run
     cluster.agents[0].start()
     (entry,) = query(shell, "--caller", "node/n1", "--refused")
     assert entry["action"] == "node.authenticate"
+
+
+def test_history_of_each_secret_has_a_refusal_that_was_merged_with_others(running) -> None:
+    cluster, shell = running
+    add_deployer(cluster, shell, "vandal")
+    for name in ("a", "b", "c"):
+        shell.ok("secret", "create", name, stdin=b"one")
+    for name in ("none", "a", "b", "c"):
+        shell.run("secret", "rm", name, "--context=vandal")
+    for name in ("a", "b", "c"):
+        (entry,) = query(shell, "--refused", "--resource", f"secret/{name}")
+        assert f"secret/{name}" in entry["objects"]
+    assert len(query(shell, "--refused", "--caller=vandal")) < 4
+    assert "secret/c" in shell.ok("audit", "query", "--refused", "--caller=vandal")
+    shell.ok("audit", "verify")

@@ -104,3 +104,18 @@ def test_recorded_query_shows_dates() -> None:
 def test_new_version_is_not_said_to_be_retired() -> None:
     entry = build_entry("rotation.step", detail="r: hook db is told retire of version 2")
     assert with_names(entry, MANAGERS)["detail"].endswith("to retire what preceded version 2")
+
+
+def test_loss_of_a_node_is_shown_but_the_loss_of_thousands_is_folded() -> None:
+    down, moved = build_entry("node.down"), build_entry("placement.change")
+    assert list(fold_routine([down, moved])) == [down, "1 routine entry of the managers"]
+    assert list(fold_routine([down, moved] * 2_000)) == [
+        "4,000 entries of the managers, with 2,000 node.down"
+    ]
+
+
+def test_refusal_lists_its_objects_unless_the_resource_is_the_only_one() -> None:
+    assert describe_changes(build_entry(objects=["secret/db"])) == []
+    assert describe_changes(build_entry(objects=["secret/db", "secret/b", "secret/*"])) == [
+        "objects: secret/db, secret/b, and more of the kind secret, which did not fit"
+    ]

@@ -293,7 +293,9 @@ def test_archive_is_exported_completely_or_not_at_all(
 @pytest.mark.parametrize(
     ("flag", "hint", "is_wrong"),
     [
-        ("--resource=db", "secret/NAME", True),
+        ("--resource=token/ID", "join-token/ID", True),
+        ("--action=evict", "node.remove", True),
+        ("--resource=db", "tail", False),
         ("--resource=secret/db", "tail", False),
         ("--refused", "seconds", False),
     ],
