@@ -71,7 +71,7 @@ EXCLUDED_FIELDS = {
         "OperatorRecord": "renewed_in tenure",
         "RolloutRecord": "targets finished_at superseded_by reason policy before_version "
         "before_spec_number held_specs canary_passed rested_since back_spec_number steps "
-        "patience_s changes_files",
+        "patience_s changes_files causes is_rollback",
         "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
         "RotationSchedule": "next_at",
         "SecretRecord": "next_number other_passwords keep_is_default",
