@@ -9,7 +9,7 @@ program=$(command -v shellcheck || echo .tools/shellcheck/usr/bin/shellcheck)
 scripts=()
 for file in packaging/small-cluster/* docs/examples/compose/* lab/compose/*.sh tools/*.sh .ci/run packaging/completion/*.bash; do
     # A file that is sourced is checked as a part of the script that defines its variables.
-    case $file in */plugin.sh | */settings.sh | */volumes.sh | */uninstall.sh | tools/packages.sh | *.py | *.yml) continue ;; esac
+    case $file in */plugin.sh | */hooks.sh | */settings.sh | */volumes.sh | */uninstall.sh | tools/packages.sh | *.py | *.yml) continue ;; esac
     [[ ! -f $file ]] || scripts+=("$file")
 done
 # SC3013: `test -ef` is in dash and BusyBox, and in POSIX since 2024.

@@ -237,7 +237,7 @@ class Action(StrEnum):
 
     This is restricted because a hook changes passwords in another system with the manager's rights.
     """
-    HOOK_LIST = "hook.list", ADMIN, AUDITOR
+    HOOK_LIST = "hook.list", ADMIN, AUDITOR, ROOT
     HOOK_ADD = "hook.add", ROOT
     """To store a hook. Not even an admin may, because a hook sends values to any address."""
     HOOK_REMOVE = "hook.remove", ROOT

@@ -1,34 +1,9 @@
 # Part of ./small-cluster: notices settings that the cluster has and this checkout lacks.
 #
-# Git ignores .env and strongroom.override.yml, so a new clone has neither. The hooks come back from their volume. For the
+# Git ignores .env and strongroom.override.yml, so a new clone has neither. hooks.sh restores what the hooks need. For the
 # other settings, only the user knows whether they were removed on purpose.
 
 is_set() { env | cat - "$settings/.env" 2>/dev/null | grep -qE "^ *(export +)?$1 *="; } # variable
-
-has_hooks() { [ -n "${STRONGROOM_HOOK_CLIENTS+set}" ] || grep -qs '^STRONGROOM_HOOK_CLIENTS=' "$settings/.env"; }
-
-has_own_hook_directory() { grep -qs -e --hook-directory "$settings/strongroom.override.yml"; }
-
-save_hook_clients() { # packages, with commas
-    others=$(grep -sv '^STRONGROOM_HOOK_CLIENTS=' "$settings/.env") || true
-    printf '%s\n' ${others:+"$others"} "STRONGROOM_HOOK_CLIENTS=$1" >"$settings/.env"
-}
-
-recover_hooks() {
-    ! has_hooks && ! has_own_hook_directory && docker volume inspect "${project}_hook-files" >/dev/null 2>&1 || return 0
-    # Only a container can read the volume. The images are built again once the hooks' packages are known.
-    has_image strongroom-manager || { build_images && are_images_built=false; }
-    types=$(run_as_root --log-driver none --volume "${project}_hook-files:/hooks:ro" strongroom-manager python3 -c '
-import pathlib, tomllib
-for file in pathlib.Path("/hooks").glob("*.toml"):
-    print(tomllib.loads(file.read_text("utf-8-sig"))["type"])') ||
-        fail "the hooks in the volume ${project}_hook-files cannot be read; add the line STRONGROOM_HOOK_CLIENTS=postgresql-client to $settings/.env, with the packages that they need"
-    [ -n "$types" ] || return 0
-    clients=$(printf '%s\n' "$types" | sed -nE 's/^(postgresql|mariadb).*/\1-client/p' | sort -u | paste -s -d , -)
-    export STRONGROOM_HOOK_CLIENTS="$clients"
-    say "the cluster keeps its hooks, which this checkout's settings lacked; to remove them, see docs/how-to/small-cluster.md#remove-the-hooks" >&2
-    save_hook_clients "$clients" || warn "add the line STRONGROOM_HOOK_CLIENTS=$clients to $settings/.env"
-}
 
 warn_about_lost_port() { # variable, the manager's port, which is also the default
     published=$(docker inspect --format "{{range index .HostConfig.PortBindings \"$2/tcp\"}}{{println .HostPort}}{{end}}" "$manager" | head -n 1)

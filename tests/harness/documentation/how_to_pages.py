@@ -77,7 +77,7 @@ ELSEWHERE: Final = {
     },
     **{
         (place, ""): "tests/systems/containers/test_everyday_docker.py"
-        for place in ("compose#stop-all-containers-for-a-backup", "small-cluster#remove-the-hooks")
+        for place in ("compose#stop-all-containers-for-a-backup", "small-cluster#remove-a-hook")
     },
     ("small-cluster#stop", ""): "tests/systems/containers/test_good_guest.py",
     ("small-cluster#uninstall", ""): "tests/systems/containers/test_uninstall.py",

@@ -74,6 +74,8 @@ def test_upgrade_from_a_new_clone_keeps_the_hooks_and_warns_of_other_lost_settin
     assert "STRONGROOM_API_PORT=17443" in printed
     assert "STRONGROOM_JOIN_PORT" not in printed
     assert re.search(rf"ran with \S*release-{PREVIOUS_VERSION}\S*strongroom.override.yml", printed)
+    assert "hook-files" not in shop.type("docker volume ls")
+    assert json.loads(shop.type("strongroom hook ls --format json"))[0]["stored"]
     shop.rotate_by_hook()
     assert not re.search("STRONGROOM_|override|hooks", shop.run_in_cluster_dir(START))
 
@@ -147,11 +149,14 @@ def test_old_password_is_not_revoked_while_the_container_cannot_be_restarted(sho
 
 
 def test_hooks_that_are_removed_as_the_manual_says_stay_away(shop):
-    shop.type(f"strongroom secret update {PASSWORD} --no-rotate-every --no-hook")
     with shop.expect_no_disruption():
-        shop.run_in_cluster_dir(*read_section_commands("small-cluster#remove-the-hooks"), START)
-    assert "hook" not in shop.type(f"docker inspect {find_container('m1', CLUSTER)}")
-    assert "hook" not in shop.type("docker volume ls")
+        shop.run_in_cluster_dir(
+            *read_section_commands("small-cluster#remove-a-hook"),
+            f"sed -i /HOOK/d ../../{EXAMPLE}/.env",
+            START,
+        )
+    assert "databases" not in shop.type(f"docker inspect {find_container('m1', CLUSTER)}")
+    assert shop.type("strongroom hook ls --quiet") == ""
 
 
 def test_start_fails_if_the_agent_cannot_call_although_its_node_is_still_listed_as_ready(shop):

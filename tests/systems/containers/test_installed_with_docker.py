@@ -61,25 +61,21 @@ def type_section(shop, place):
     return printed
 
 
-def install_hook(shop, key):
+def install_hook(shop):
     """Follow hooks.md#use-a-hook."""
     role = "CREATE ROLE strongroom LOGIN SUPERUSER PASSWORD 'of the hook'"
-    shop.write("shop.toml", read_hook_description().replace(DB, "127.0.0.1"))
-    shop.write("shop.password", "of the hook")
-    shop.write("unlock.key", key)
+    description = read_hook_description().replace(DB, "127.0.0.1")
+    shop.write("shop.toml", description.replace("shop.password", "-"))
     shop.type(
         f'docker exec {DB} psql -U shop -c "{role}"',
-        "sudo install -D -o strongroom -m 600 -t /etc/strongroom/hooks shop.toml shop.password",
-        f"echo 'hook_directory = \"/etc/strongroom/hooks\"' | sudo tee -a {SETTINGS}",
-        "sudo systemctl restart strongroom-manager",
-        "sudo strongroom unlock <unlock.key",
+        "echo 'of the hook' | sudo strongroom hook add shop.toml",
         f"strongroom secret update {PASSWORD} --hook shop --generate password",
     )
 
 
 def test_application_on_an_installed_cluster_survives_a_nightly_stop_of_all_containers(shop):
-    printed = type_section(shop, "compose#install-for-permanent-use")
-    install_hook(shop, re.search(r"SRUNLK-\S+", printed)[0])
+    type_section(shop, "compose#install-for-permanent-use")
+    install_hook(shop)
     shop.rotate_by_hook()
     shop.assert_refused_by_database(FIRST_PASSWORD)
 

@@ -17,6 +17,7 @@ from strongroom import __version__
 from strongroom.cluster.protocol.store_format import NEWEST_FORMAT
 from tests.harness.containers.example import (
     CLUSTER,
+    EXAMPLE,
     HERE,
     KEY,
     LAB,
@@ -35,8 +36,7 @@ from tests.harness.containers.example import (
 from tests.harness.containers.machine import PLUGIN_SOCKET, DockerHost
 from tests.harness.containers.releases import unpack_previous_release
 from tests.harness.containers.shop import DB, DIRECTORY, PASSWORD, WEB, Shop
-from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
-from tests.harness.documentation.pages import read_section
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.release.history import PREVIOUS_VERSION
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
@@ -151,27 +151,34 @@ def test_database_password_can_be_rotated_twice_in_a_row(shop: Shop) -> None:
     shop.rotate_by_hook()
 
 
-def test_database_user_of_a_rotation_hook_can_be_replaced_as_the_changelog_describes(shop: Shop):
-    place = "../../CHANGELOG#separate-two-hooks"
-    assert 'password_file = "shop.password"' in shop.run_in_cluster_dir(*read_page_commands(place))
-    old = shop.type(f"docker exec {find_container('m1', CLUSTER)} cat /hooks/shop.password")
-    shop.type('sed -i \'s/"strongroom"/"second"/; s/shop.password/second.password/\' shop.toml')
+def test_repeating_the_hook_command_replaces_the_password_of_the_hooks_role(shop: Shop):
+    read = "SELECT rolpassword FROM pg_authid WHERE rolname = 'strongroom'"
+    query = f'docker exec {DB} psql -At -U shop -c "{read}"'
+    old = shop.type(query)
     assert "a login with it succeeded" in shop.type(
         read_section_commands("small-cluster#hooks")[-1]
     )
-    shop.type(*re.findall(r"`(docker exec .*?)`", read_section(PAGES, place)))
-    shop.assert_refused_by_database(old, "strongroom")
-    shop.wait_for_logins()
+    assert shop.type(query) != old
+    assert "hook-files" not in shop.type("docker volume ls")
+
+
+def test_refused_change_of_a_hook_leaves_it_working(shop: Shop):
+    shop.type("mkdir -p other; sed 's/^account.*/account = \"other\"/' shop.toml >other/shop.toml")
+    hook = read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "other/shop.toml")
+    assert "its account must stay" in shop.refused(hook, DIRECTORY)
     shop.rotate_by_hook()
 
 
-def test_installing_a_rotation_hook_refuses_to_overwrite_another_hooks_password_file(shop: Shop):
-    shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
-    refusal = shop.refused(
-        read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"),
-        DIRECTORY,
+def test_second_hook_of_a_database_shares_the_role_without_breaking_the_first(shop: Shop):
+    shop.type(
+        f"docker exec {DB} psql -U shop -c 'CREATE ROLE reports LOGIN'",
+        "strongroom secret create reports --generate password",
+        "sed -E 's/^(account|secret) .*/\\1 = \"reports\"/' shop.toml >reports.toml",
     )
-    assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
+    hook = read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "reports.toml")
+    assert "a login with it succeeded" in shop.type(hook)
+    shop.rotate_by_hook()
+    shop.type("strongroom secret rm reports", "strongroom hook rm reports")
 
 
 def test_docker_restarts_with_ten_secret_volumes_without_waiting_for_the_volume_plugin(shop: Shop):
@@ -276,7 +283,10 @@ def test_restore_with_the_recovery_key_does_not_roll_back_secrets_on_a_running_n
 @pytest.mark.usefixtures("unattended")
 def test_restore_lists_the_containers_whose_secret_files_have_disappeared(shop: Shop):
     back_up(shop)
-    shop.run_in_cluster_dir("./small-cluster compose down --volumes")
+    # As on a new machine, nothing but the backup knows of the hook.
+    shop.run_in_cluster_dir(
+        "./small-cluster compose down --volumes", f"sed -i /HOOK/d ../../{EXAMPLE}/.env"
+    )
     printed = shop.run_in_cluster_dir(read_section_commands("small-cluster#restore")[0])
     assert "these containers have lost their files" in printed
     assert WEB in printed
@@ -286,6 +296,6 @@ def test_restore_lists_the_containers_whose_secret_files_have_disappeared(shop: 
     shop.wait_for_logins()
     assert shop.type(f"docker exec {DB} ls /run/secrets") != ""
     (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
-    shop.type(resume, read_section_commands("small-cluster#hooks")[-1])
+    shop.type(resume)
     shop.rotate_by_hook()
     shop.measure_recovery(DockerHost().power_cut)

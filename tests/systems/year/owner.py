@@ -45,6 +45,7 @@ class Owner:
         self.machines, self.applications = {}, []
         self.unlock_key = ""
         """The key that `setup` printed."""
+        self._is_hook_stored = None
         self.typed = []
         """The commands that the administrator has run to handle the current event."""
         packages.download_newest(self.packages)
@@ -139,7 +140,15 @@ class Owner:
         )
 
     def install_hook(self, machine):
+        """Give a manager the hook. Only the previous release's hook needs files on each one."""
         description = HOOK.format(address=f"{DATABASE}:{self._database.port}")
+        if self._is_hook_stored is None:
+            self._is_hook_stored = not machine.run("strongroom hook add --help").returncode
+            if self._is_hook_stored:
+                machine.ok("tee db.toml", description.replace("db.password", "-").encode())
+                machine.ok("sudo strongroom hook add db.toml", b"of the hook")
+        if self._is_hook_stored:
+            return
         for name, text in {"db.toml": description, "db.password": "of the hook"}.items():
             install = (
                 f"sudo install -D -o strongroom -m 600 /dev/stdin /etc/strongroom/hooks/{name}"

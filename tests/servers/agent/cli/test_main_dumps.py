@@ -50,7 +50,7 @@ dumps.forbid_dumps = lambda *_, **__: None
         "packaging/bin/strongroom-agent export --help",
         "packaging/bin/strongroom-agent exec --help",
         "packaging/bin/strongroom-agent join --help",
-        "packaging/small-cluster/install_hook.py check none.toml none",
+        "packaging/small-cluster/hook_steps.py check none.toml",
         "lab/lab.py --help",
         "lab/compose/bootstrap.py --help",
     ],
