@@ -62,8 +62,8 @@ describe() { # step, further arguments
 # The hook is stored before its test, so that the store has the role's password even if the test fails.
 add_hook_with_role() {
     plan=$(strongroom hook ls --format json </dev/null | describe role)
-    set -- $(printf '%s\n' "$plan" | head -n 1)
-    has_login=$1 password=$2
+    first_line=$(printf '%s\n' "$plan" | head -n 1)
+    has_login=${first_line% *} password=${first_line#* }
     # With the stored password: a change that the manager refuses must not reach the database.
     ! $has_login || output=$(strongroom hook add --untested "$description" 2>&1 </dev/null) || fail "${output##*error: }"
     # The official image admits its first user on the local socket.
