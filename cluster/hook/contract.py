@@ -6,6 +6,7 @@ Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import base64
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -50,6 +51,8 @@ class Credential:
     A rollback can make a revoked version primary, and so the `previous` of the next rotation. Its
     password may have leaked, so that rotation must not make it work again.
     """
+    has_leaked: bool = False
+    """Whether the version is exposed or has leaked, so that no failed rotation returns to it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +75,13 @@ class HookCall:
     An old version stays valid while it is pinned, and during its overlap. `new` and `previous` are
     not repeated here. Only the built-in database hooks receive this field.
     """
+    is_urgent: bool = False
+    """Whether the rotation ends all overlaps. Only the built-in database hooks receive this."""
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether the rotation can wait for a repair, because no password is known to be stolen."""
+        return not (self.is_urgent or self.previous.has_leaked)
 
     @property
     def idempotency_key(self) -> str:
@@ -123,11 +133,12 @@ class HookResult:
     """
     not_checked_reason: str = ""
     """Why the hook could not verify the credential change, or "" if it was verified."""
-    other_passwords: tuple[str, ...] = ()
+    other_passwords: tuple[str, ...] | None = ()
     """Warnings about unexpected credentials that the database account still accepts.
 
-    Each warning includes the command that removes the credential. Only the `retire` and `rollback`
-    actions set this field.
+    Each warning includes the command that removes the credential. The actions `retire`, `rollback`
+    and `test` set this field. It is None if a test cannot tell the account's passwords apart, as
+    when the secret's current value is not among them.
     """
     open_sessions: int | None = None
     """The number of open database sessions that may have logged in with the revoked credential.
@@ -136,6 +147,8 @@ class HookResult:
     """
     warning: str = ""
     """A warning from the `test` action if the hook's settings could make a rotation harmful."""
+    template: str = ""
+    """From the `test` action: a template that builds the clients' connection URL, or ""."""
 
 
 class CredentialRefused(HookFailed):
@@ -146,6 +159,21 @@ class CredentialRefused(HookFailed):
     delivering the new version.
     """
 
+
+class SqlMissing(CredentialRefused):
+    """The hook can do its job only after a database administrator has run `statements`.
+
+    A rotation's error is logged and stored. Pass `is_private=True` to leave the statements out of
+    the message, if they name the role of a version: that name is a part of the version's value.
+    """
+
+    def __init__(self, cause: str, statements: Sequence[str], *, is_private: bool = False) -> None:
+        advice = "run " + " and ".join(f"`{statement}`" for statement in statements)
+        super().__init__(f"{cause}; {_ASK_THE_TEST if is_private else advice}")
+        self.cause, self.statements = cause, tuple(statements)
+
+
+_ASK_THE_TEST: Final = "`strongroom hook test NAME` prints the SQL that is missing"
 
 OWN_HOOKS: Final = frozenset({"program", "https"})
 """The kinds of hooks that operators implement themselves, unlike the built-in database hooks."""

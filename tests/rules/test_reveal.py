@@ -59,7 +59,7 @@ MAY_REVEAL = {
     "cluster/features/hook_programs/redis_client.py": "logs the hook in",
     "cluster/control/rules/stored_hooks.py": "gives a stored hook its password and key",
     "cluster/features/hook_programs/storing.py": "reuses a stored password; sends a sealed hook",
-    "cluster/features/hook_programs/server.py": (
+    "cluster/features/hook_programs/passwords.py": (
         "derives from a new password what a database stores of it"
     ),
     "cluster/manager/membership/joining.py": (
@@ -104,10 +104,9 @@ NOT_A_KEY = {"cases.root_key"}  # the operations that rotate it
 MAY_TAKE = {
     # what: {path below cluster/: why}
     "a value": {
-        "control/duties/hook_calls.py": "gives a hook the old and the new credential",
         "control/operations/configs.py": "answers a config, which may be read back",
         "control/operations/exposed_values.py": "stores the digest of a value that was exposed",
-        "control/operations/hooks.py": "gives a database hook its login, for a test",
+        "control/operations/hook_values.py": "gives a hook the old and the new credential",
         "control/operations/repeated_values.py": "compares a new value with the current one",
         "dispatcher/issue.py": "answers a node that asks for a secret of its own task",
         "dispatcher/sessions.py": "sends a node the files of its tasks",

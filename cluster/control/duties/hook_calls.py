@@ -1,18 +1,17 @@
 """Passes a secret's values to a hook, and converts the hook's result for the store."""
 
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 
 from strongroom.cluster.control.duties.reconcile_loop import DutyHolder
+from strongroom.cluster.control.operations.hook_values import open_older, open_version, wipe
 from strongroom.cluster.control.rules.rotations.revocations import active_versions
-from strongroom.cluster.control.rules.secrets import versions
-from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
+from strongroom.cluster.hook.contract import HookAction, HookCall
 from strongroom.cluster.hook.hooks import Hooks
-from strongroom.cluster.protocol.errors import HookFailed, IntegrityError, VersionNotFound
-from strongroom.cluster.protocol.ids import SecretId, VersionNumber
+from strongroom.cluster.protocol.errors import HookFailed
+from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.store.records.secrets import HookCheck, Revoked, SecretRecord
 
 log = structlog.get_logger(__name__)
@@ -75,54 +74,36 @@ class HookCaller:
             )
             raise
         finally:
-            _wipe(call.new, call.previous, *call.active)
+            wipe(call.new, call.previous, *call.active)
         check = HookCheck(result.checked, result.not_checked_reason)
         if not self.hooks.is_built_in(request.hook):
             check = HookCheck(checked=False, reason=CUSTOM_HOOK)
         revoked = Revoked(self.holder.clock.now_s(), check, result.open_sessions)
-        return CallOutcome(check, revoked, result.other_passwords)
+        return CallOutcome(check, revoked, result.other_passwords or ())
 
     def _build_call(self, secret: SecretRecord, request: CallRequest) -> HookCall:
-        new, previous = self._open(secret, request.new), self._open(secret, request.previous)
-        view, now_s = self.holder.store.view, self.holder.clock.now_s()
-        active = []
-        for number in active_versions(view, secret, request.hook, now_s):
-            if number not in {request.new, request.previous}:
-                # A damaged old value must not stop the rotation that replaces it.
-                with suppress(IntegrityError):
-                    active.append(self._open(secret, VersionNumber(number)))
+        store, view = self.holder.store, self.holder.store.view
+        valid = active_versions(view, secret, request.hook, self.holder.clock.now_s())
+        others = (number for number in valid if number not in {request.new, request.previous})
+        rotation = view.rotations.get(request.operation)
         return HookCall(
             operation=request.operation,
             action=request.action,
             secret=secret.name,
-            new=new,
-            previous=previous,
-            active=tuple(credential for credential in active if credential.value is not None),
+            new=open_version(store, secret, request.new),
+            previous=open_version(store, secret, request.previous),
+            active=open_older(store, secret, others),
+            is_urgent=rotation is not None and rotation.record.overlap_s == 0,
         )
 
     def _is_value_in_use(self, secret: SecretRecord, request: CallRequest, call: HookCall) -> bool:
         if request.revokes is None:
             return False
         revoked = call.previous if request.action is HookAction.RETIRE else call.new
-        primary = self._open(secret, secret.primary.number)
+        primary = open_version(self.holder.store, secret, secret.primary.number)
         try:
             return revoked.value is not None and any(
                 credential.value == revoked.value for credential in (primary, *call.active)
             )
         finally:
-            _wipe(primary)
-
-    def _open(self, secret: SecretRecord, number: VersionNumber) -> Credential:
-        try:
-            value = self.holder.store.open_value(SecretId(secret.id), number)
-        except VersionNotFound:
-            value = None
-        version = versions.find(secret, number)
-        is_revoked = version is not None and version.revoked is not None
-        return Credential(number, value, is_revoked)
-
-
-def _wipe(*credentials: Credential) -> None:
-    for credential in credentials:
-        if credential.value is not None:
-            credential.value.wipe()
+            wipe(primary)

@@ -48,6 +48,8 @@ class Login:
 
 
 NO_CREDENTIAL: Final = Login(Outcome.NOT_TRIED, "there is no current password to log in with")
+NOT_A_PASSWORD: Final = Login(Outcome.NOT_TRIED, "the value is not one line of UTF-8 text")
+"""A client program reads its password from a line of a file, where other values do not fit."""
 CLEARTEXT: Final = Login(
     Outcome.NOT_TRIED,
     "a login would send the password over the network in clear; set ca_file in the hook's "

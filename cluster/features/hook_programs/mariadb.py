@@ -4,11 +4,15 @@ Each password is one of the account's authentication *rules*. The hook reads the
 removes one password, and writes them back. It reads them from mysql.global_priv. Without access to
 that table, it logs in as the account to read them.
 
-If both ways fail, the hook cannot preserve unknown rules. It then sets only the passwords of the
-secret's valid versions, and reports the change as not checked.
+The order of the rules matters. The server tries them in turn, and PyMySQL and Connector/Python give
+up after the second. So the new and the current password come first. The managers see to it that no
+program still uses a third (`rules.rotations.lockouts`).
+
+A hook that cannot read the rules cannot preserve unknown ones. It then sets only the passwords of
+the secret's valid versions, and reports the change as not checked.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -24,15 +28,24 @@ from strongroom.cluster.features.hook_programs.mariadb_account import (
     quote_account,
     rule_of,
 )
-from strongroom.cluster.features.hook_programs.server import (
-    GENERATED,
-    Server,
-    explain_own_account,
+from strongroom.cluster.features.hook_programs.passwords import (
+    check_restorable,
     passwords_of,
     revoked_password,
     text_of,
 )
-from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
+from strongroom.cluster.features.hook_programs.server import (
+    GENERATED,
+    Server,
+    explain_own_account,
+)
+from strongroom.cluster.hook.contract import (
+    Credential,
+    CredentialRefused,
+    HookAction,
+    HookCall,
+    HookResult,
+)
 from strongroom.cluster.protocol.errors import HookFailed
 
 _SETTINGS: Final = """SELECT '@user', CURRENT_USER();
@@ -123,11 +136,7 @@ async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult
     found = await _inspect(server, timeout_s, passwords_of([call.previous, *call.active]))
     if call.action is HookAction.PREPARE:
         _check_setup(found, call)
-        previous = [] if call.previous.is_revoked else passwords_of([call.previous])
-        in_use = [*previous, *passwords_of(call.active)]
-        existing = found.account.rules if found.account else [rule_of(old) for old in in_use]
-        added = [rule_of(valid) for valid in (*previous, password)]
-        await found.set_rules([rule for rule in (*existing, *added) if rule != NO_PASSWORD])
+        await found.set_rules(_list_rules_with_new(found, call))
     elif found.account is not None and rule_of(password) not in found.account.rules:
         raise CredentialRefused(f"account {server.account} no longer has the new password")
     result = login.judge_new_login(found.control, await found.log_in(password))
@@ -147,9 +156,29 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
         f"ALTER USER {quote_account(server.account)};\n"  # changes nothing, and fails without it
         f"CREATE USER {name} {rules} ACCOUNT LOCK;\nALTER USER {name} {rules};\nDROP USER {name};\n"
     )
-    if found.control.is_accepted:
-        return HookResult()
-    return _add_blind_spots(found, login.not_checked(login.explain_failed_login(found.control)))
+    result, others = HookResult(), None
+    if not found.control.is_accepted:
+        unchecked = login.not_checked(login.explain_failed_login(found.control))
+        result = _add_blind_spots(found, unchecked)
+    if found.account is not None and set(_rules_of([call.previous])) & set(found.account.rules):
+        others = _name_other_rules(found, found.account.rules, _rules_of(call.retained))
+    return replace(result, other_passwords=others)
+
+
+def _list_rules_with_new(found: _Inspection, call: HookCall) -> list[Rule]:
+    """Return the account's rules with the new password, those that clients need most first."""
+    previous = [] if call.previous.is_revoked else _rules_of([call.previous])
+    in_use = [*previous, *_rules_of(reversed(call.active))]
+    existing = in_use if found.account is None else found.account.rules
+    # A version that the account lacks, such as a generated version 1, is not what its clients use.
+    working = [rule for rule in in_use if rule in existing]
+    new = rule_of(text_of(call.new))
+    first = existing[:2] if new in existing[:1] else (new,)  # a repeated call keeps its order
+    return [rule for rule in (*first, *working, *existing, *previous) if rule != NO_PASSWORD]
+
+
+def _rules_of(credentials: Iterable[Credential]) -> list[Rule]:
+    return [rule_of(password) for password in passwords_of(credentials)]
 
 
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
@@ -183,6 +212,7 @@ def _check_setup(found: _Inspection, call: HookCall) -> None:
     A rotation is unsafe if it would lock out the clients or the hook itself.
     """
     account = found.server.account
+    check_restorable(call)
     if _is_own_account(found):
         raise CredentialRefused(explain_own_account(account))
     _check_policy(found)
@@ -241,7 +271,7 @@ def _find_other_entry(found: _Inspection, call: HookCall) -> str:
     """
     if found.control.is_accepted and _entry_of(found.control) != found.entry:
         return _entry_of(found.control)
-    in_use = {rule_of(password) for password in passwords_of([call.previous, *call.active])}
+    in_use = set(_rules_of([call.previous, *call.active]))
     if found.account is not None and not in_use & set(found.account.rules):
         in_use |= {rule for rule in found.account.rules if rule.stored}
     shared = (host for host, other in found.other_hosts.items() if in_use & set(other.rules))
@@ -269,7 +299,9 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
         rules = [rule for rule in found.account.rules if rule != revoked]
         if revoked in found.account.rules:
             if call.action is HookAction.ROLLBACK or not rules:
-                rules.append(rule_of(text_of(call.retained[0])))
+                # Like the current password in `prepare`: first, if it is what clients have used.
+                (restored,) = _rules_of(call.retained[:1]) or [rule_of(text_of(call.retained[0]))]
+                rules.insert(0 if restored in rules else len(rules), restored)
             await found.set_rules(rules)
     for host, other in found.other_hosts.items():
         if revoked in other.rules:

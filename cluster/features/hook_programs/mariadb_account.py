@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from strongroom.cluster.features.hook_programs.passwords import encode_password
 from strongroom.cluster.protocol.errors import HookFailed
 
 NATIVE: Final = "mysql_native_password"
@@ -51,7 +52,7 @@ class Account:
 
 def rule_of(password: str) -> Rule:
     """Return an authentication rule for `password`, hashed as by MariaDB's PASSWORD()."""
-    once = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
+    once = hashlib.sha1(encode_password(password), usedforsecurity=False).digest()
     return Rule(NATIVE, "*" + hashlib.sha1(once, usedforsecurity=False).hexdigest().upper())
 
 

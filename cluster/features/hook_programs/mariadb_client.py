@@ -8,7 +8,8 @@ import asyncio
 import re
 from typing import Final
 
-from strongroom.cluster.features.hook_programs.login import Login, Outcome
+from strongroom.cluster.features.hook_programs.login import NOT_A_PASSWORD, Login, Outcome
+from strongroom.cluster.features.hook_programs.passwords import is_password
 from strongroom.cluster.features.hook_programs.server import NO_MYSQL, Server, first_line
 from strongroom.cluster.hook.contract import CredentialRefused
 from strongroom.cluster.hook.program import run_client
@@ -67,6 +68,8 @@ async def log_in(server: Server, password: str, script: str, timeout_s: float) -
 
     Raises HookFailed if the server is unreachable.
     """
+    if password and not is_password(password):
+        return NOT_A_PASSWORD
     options = [f"--user={server.account.partition('@')[0]}"]
     if not server.may_send_password:
         # The plugins that send the password itself are files there; the built-in one sends a proof.

@@ -8,11 +8,11 @@ The hook type `postgresql-one-role` is for clients with a fixed user name. It re
 of a single role.
 """
 
-import re
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from strongroom.cluster.features.hook_programs import postgresql_client
+from strongroom.cluster.features.hook_programs import postgresql_advice, postgresql_client
 from strongroom.cluster.features.hook_programs import postgresql_statements as sql
 from strongroom.cluster.features.hook_programs.login import (
     NO_CREDENTIAL,
@@ -23,14 +23,18 @@ from strongroom.cluster.features.hook_programs.login import (
     judge_revoked_login,
     not_checked,
 )
+from strongroom.cluster.features.hook_programs.passwords import (
+    check_restorable,
+    decode_value,
+    passwords_of,
+    revoked_password,
+    text_of,
+)
 from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
     MANUAL,
     ONE_ROLE,
     Server,
-    passwords_of,
-    revoked_password,
-    text_of,
 )
 from strongroom.cluster.hook import contract
 from strongroom.cluster.hook.database import describe_stray_role
@@ -41,7 +45,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _LONGEST_NAME: Final = 63
 """The maximum length of a role name. PostgreSQL truncates longer names."""
-_ROLE_NAME: Final = re.compile(r"[\w.%:/@-]+", re.ASCII)
+
+
+class _NoAccount(HookFailed):
+    """The role whose password the hook changes does not exist."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -65,7 +72,11 @@ class _Inspection:
 
     async def commit(self, statements: str, end: str = "COMMIT") -> None:
         script = f"{sql.BEGIN}{statements}{end};\n"
-        await postgresql_client.execute(self.server, script, self.timeout_s)
+        try:
+            await postgresql_client.execute(self.server, script, self.timeout_s)
+        except postgresql_client.RightMissing as error:
+            missing = await postgresql_advice.explain_missing_rights(self.server, self.timeout_s)
+            raise missing or error from None
 
     async def log_in(self, role: str, password: str) -> Login:
         return await postgresql_client.log_in(
@@ -84,6 +95,8 @@ async def change(server: Server, call: contract.HookCall, timeout_s: float) -> c
     Raises HookFailed. No error message or SQL statement contains a password.
     """
     found = await _inspect(server, timeout_s)
+    if call.action is contract.HookAction.PREPARE:
+        check_restorable(call)
     revokes = call.action in {contract.HookAction.RETIRE, contract.HookAction.ROLLBACK}
     if server.type == ONE_ROLE:
         return await (_revoke_password(found, call) if revokes else _set_password(found, call))
@@ -97,18 +110,19 @@ async def test(server: Server, call: contract.HookCall, timeout_s: float) -> con
     that, the hook type `postgresql` creates a real, temporary role, because an uncommitted role
     cannot log in. Raises HookFailed.
     """
-    found = await _inspect(server, timeout_s)
-    if server.type == ONE_ROLE:
-        _check_account_can_log_in(found)
-        await found.commit(_format_set_password(server, call, call.new), "ROLLBACK")
-        return await _test_account_login(found, call)
-    role, _password = _split_version(server, call.new)
-    remove = sql.REMOVE_ROLE.format(account=server.account, role=role)
-    await found.commit(_format_add_role(server, call) + remove, "ROLLBACK")
     try:
-        return await _add_role(found, call)
-    finally:
-        await found.commit(sql.DROP_ROLE.format(role=role))
+        found = await _inspect(server, timeout_s)
+    except postgresql_client.UserRefused as error:
+        raise postgresql_advice.explain_missing_user(server, error.message) from None
+    except _NoAccount:
+        raise postgresql_advice.explain_missing_account(server) from None
+    check_restorable(call)
+    try:
+        result = await (_test_one_role if server.type == ONE_ROLE else _test_roles)(found, call)
+    except contract.SqlMissing as missing:
+        # Only an admin sees a test's message, so it may name every role.
+        raise contract.SqlMissing(missing.cause, missing.statements) from None
+    return replace(result, template=postgresql_advice.build_template(server, found.database))
 
 
 class VersionRoles:
@@ -125,8 +139,7 @@ class VersionRoles:
     async def list_roles(self, timeout_s: float) -> list[str]:
         """Return the roles that the hook has created and that can log in. Raises HookFailed."""
         roles = (await _inspect(self._server, timeout_s)).version_roles
-        # The server chose these names, and one may be put into a statement.
-        return [role for role in roles if _ROLE_NAME.fullmatch(role)]
+        return [role for role in roles if sql.ROLE_NAME.fullmatch(role)]
 
     async def revoke_role(self, role: str, timeout_s: float) -> int:
         """Revoke a role and return the number of its open sessions. Raises HookFailed."""
@@ -154,7 +167,7 @@ async def _inspect(server: Server, timeout_s: float) -> _Inspection:
         return [row[1:] for row in rows if row[0] == label]
 
     if not select("@account"):
-        raise HookFailed(f"PostgreSQL refused the change: there is no role {server.account}")
+        raise _NoAccount(f"PostgreSQL refused the change: there is no role {server.account}")
     can_log_in, is_expired = select("@account")[0]
     return _Inspection(
         server,
@@ -171,13 +184,40 @@ async def _inspect(server: Server, timeout_s: float) -> _Inspection:
 # A role for each version
 
 
+async def _test_roles(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
+    server = found.server
+    role, _password = _split_version(server, call.new)
+    remove = sql.REMOVE_ROLE.format(account=server.account, role=role)
+    await found.commit(_format_add_role(server, call) + remove, "ROLLBACK")
+    try:
+        result = await _add_role(found, call)
+    finally:
+        await found.commit(sql.DROP_ROLE.format(role=role))
+    others = None
+    if _find_roles(found, [call.previous]):
+        others = _name_other_logins(found, set(_find_roles(found, call.retained)))
+    return replace(result, other_passwords=others)
+
+
+def _find_roles(found: _Inspection, credentials: Iterable[contract.Credential]) -> list[str]:
+    """Return the roles of those versions in `credentials` that can log in."""
+    roles = (_role_of(found.server, value) for value in passwords_of(credentials))
+    return [role for role in roles if role in found.version_roles]
+
+
 async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     server = found.server
     role, password = _split_version(server, call.new)
     control = await _log_in_as_version(found, passwords_of([call.previous, *call.active]))
     if call.action is not contract.HookAction.CONFIRM:
         await _check_not_ordinary_password(found, call.previous)
-        await found.commit(_format_add_role(server, call))
+        # The right to create a role is not the right to revoke those of the older versions.
+        revocations = "".join(
+            sql.REMOVE_ROLE.format(account=server.account, role=older)
+            for older in _find_roles(found, [call.previous, *call.active])
+        )
+        trial = sql.TRY_OUT.format(statements=revocations)
+        await found.commit(trial + _format_add_role(server, call))
     elif role not in found.version_roles:
         raise contract.CredentialRefused("the role of the new version is gone, or cannot log in")
     new = await found.log_in(role, password)
@@ -329,19 +369,17 @@ def _format_add_role(server: Server, call: contract.HookCall) -> str:
 
 async def _set_password(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     _check_account_can_log_in(found)
-    control = NO_CREDENTIAL
+    password, control = text_of(call.new), NO_CREDENTIAL
     if call.action is contract.HookAction.PREPARE:
         control = await _log_in_as_account(found, call.previous)
         await found.commit(_format_set_password(found.server, call, call.new))
-    return judge_new_login(control, await found.log_in(found.server.account, text_of(call.new)))
+    return judge_new_login(control, await found.log_in(found.server.account, password))
 
 
 async def _revoke_password(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     account, password = found.server.account, revoked_password(call)
-    # `prepare` does not change a role that cannot log in, and its password need not be version 1.
-    is_unchanged = call.previous.version == 1 and (found.is_expired or not found.can_log_in)
-    if call.action is contract.HookAction.ROLLBACK and not is_unchanged:
-        await found.commit(_format_set_password(found.server, call, call.previous))
+    if call.action is contract.HookAction.ROLLBACK:
+        await _restore_password(found, call)
     revoked = await found.log_in(account, password)
     if revoked.has_valid_password and call.action is contract.HookAction.RETIRE:
         raise HookFailed(
@@ -352,7 +390,28 @@ async def _revoke_password(found: _Inspection, call: contract.HookCall) -> contr
     return replace(result, open_sessions=found.sessions.get(account, 0))
 
 
-async def _test_account_login(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
+async def _restore_password(found: _Inspection, call: contract.HookCall) -> None:
+    """Set the previous password again, unless `prepare` was refused before it changed anything.
+
+    In that case the role may have a password that no version has, and must keep it.
+    """
+    if call.previous.version == 1 and (found.is_expired or not found.can_log_in):
+        return
+    try:
+        check_restorable(call)
+    except contract.CredentialRefused:
+        return
+    try:
+        await found.commit(_format_set_password(found.server, call, call.previous))
+    except contract.CredentialRefused:
+        # The missing right has stopped `prepare` too, unless it was withdrawn since.
+        if (await _log_in_as_account(found, call.new)).outcome is not Outcome.WRONG_PASSWORD:
+            raise
+
+
+async def _test_one_role(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
+    _check_account_can_log_in(found)
+    await found.commit(_format_set_password(found.server, call, call.new), "ROLLBACK")
     login = await _log_in_as_account(found, call.previous)
     if login.is_accepted:
         return contract.HookResult()
@@ -362,13 +421,13 @@ async def _test_account_login(found: _Inspection, call: contract.HookCall) -> co
 def _check_account_can_log_in(found: _Inspection) -> None:
     account = found.server.account
     if found.is_expired:
-        raise contract.CredentialRefused(
-            f"role {account} has expired, so no password logs in; run "
-            f"`ALTER ROLE \"{account}\" VALID UNTIL 'infinity'`"
+        raise contract.SqlMissing(
+            f"role {account} has expired, so no password logs in",
+            [f"ALTER ROLE \"{account}\" VALID UNTIL 'infinity'"],
         )
     if not found.can_log_in:
-        raise contract.CredentialRefused(
-            f'role {account} cannot log in; run `ALTER ROLE "{account}" LOGIN`'
+        raise contract.SqlMissing(
+            f"role {account} cannot log in", [f'ALTER ROLE "{account}" LOGIN']
         )
 
 
@@ -380,5 +439,5 @@ async def _log_in_as_account(found: _Inspection, credential: contract.Credential
 def _format_set_password(
     server: Server, call: contract.HookCall, credential: contract.Credential
 ) -> str:
-    verifier = sql.make_verifier(text_of(credential), call.operation, credential.version)
+    verifier = sql.make_verifier(decode_value(credential), call.operation, credential.version)
     return sql.SET_PASSWORD.format(account=server.account, verifier=verifier)

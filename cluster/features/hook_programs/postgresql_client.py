@@ -12,9 +12,15 @@ import re
 from pathlib import PurePath
 from typing import Final
 
-from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
+from strongroom.cluster.features.hook_programs.login import (
+    CLEARTEXT,
+    NOT_A_PASSWORD,
+    Login,
+    Outcome,
+)
+from strongroom.cluster.features.hook_programs.passwords import is_password
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server, first_line
-from strongroom.cluster.hook.contract import CredentialRefused
+from strongroom.cluster.hook.contract import CredentialRefused, SqlMissing
 from strongroom.cluster.hook.program import run_client
 from strongroom.cluster.pki.ca_files import mark_trust_anchors
 from strongroom.cluster.protocol.errors import HookFailed
@@ -24,10 +30,10 @@ ANY_PASSWORD: Final = Login(
 )
 _NO_CONNECTION: Final = 2
 """Exit status of psql if the server was not reached or refused the login."""
+_INSUFFICIENT_PRIVILEGE: Final = "42501"
 _SOCKET_FILE: Final = re.compile(r"\.s\.PGSQL\.(\d+)")
 _REASONS: Final = {
     "42704": "there is no role {account}",
-    "42501": "user {user} lacks a right, see " + MANUAL,
     "25006": "the server is read-only; address must name the primary",
 }
 _SETTING_REFUSED: Final = re.compile(r"ERROR: +SR001: ([\w.]+)")
@@ -45,6 +51,14 @@ _AFTER_AUTHENTICATION: Final = re.compile(
 )
 
 
+class UserRefused(HookFailed):
+    """The hook's own user does not exist, or has another password."""
+
+
+class RightMissing(CredentialRefused):
+    """The hook's own user may not run a statement."""
+
+
 async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]]:
     """Run an SQL script as the hook's own database user, and return the result rows.
 
@@ -58,16 +72,20 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
     if status == 0:
         return [line.split("\t") for line in output.splitlines() if line.startswith("@")]
     if status == _NO_CONNECTION:
-        raise HookFailed(f"PostgreSQL refused the connection: {first_line(output)}")
+        is_unknown = _WRONG_PASSWORD.search(output) or f'"{server.user}" does not exist' in output
+        failure = UserRefused if is_unknown else HookFailed
+        raise failure(f"PostgreSQL refused the connection: {first_line(output)}")
     if setting := _SETTING_REFUSED.search(output):
-        raise CredentialRefused(
+        raise SqlMissing(
             f"user {server.user} cannot copy the setting {setting[1]} of role {server.account} to "
-            f'a version\'s role; run `GRANT SET ON PARAMETER {setting[1]} TO "{server.user}"`, or '
-            "set it for the database instead"
+            "a version's role, which a setting of the database would not need",
+            [f'GRANT SET ON PARAMETER {setting[1]} TO "{server.user}"'],
         )
     found = re.search(r"(?:ERROR|FATAL): +([0-9A-Z]{5})", output)
     code = found[1] if found else "unknown"
-    reason = _REASONS.get(code, f"SQLSTATE {code}").format(account=server.account, user=server.user)
+    if code == _INSUFFICIENT_PRIVILEGE:
+        raise RightMissing(f"user {server.user} lacks a right, see {MANUAL}")
+    reason = _REASONS.get(code, f"SQLSTATE {code}").format(account=server.account)
     raise HookFailed(f"PostgreSQL refused the change: {reason}")
 
 
@@ -93,6 +111,8 @@ async def log_in(
     server: Server, database: str, role: str, password: str, timeout_s: float
 ) -> Login:
     """Try to log in as `role` with `password`. Raises HookFailed if the server is unreachable."""
+    if not is_password(password):
+        return NOT_A_PASSWORD
     request = await probe(server, database, role, timeout_s)
     if request.outcome is not Outcome.WRONG_PASSWORD:
         return request
@@ -106,6 +126,13 @@ async def log_in(
             return CLEARTEXT
     status, output = await _run(server, settings, password.encode(), "", timeout_s)
     return Login(Outcome.ACCEPTED) if status == 0 else _classify(server, role, output)
+
+
+def find_address(server: Server) -> tuple[str, str]:
+    """Return libpq's `host` and `port`. It names a socket by its directory and its number."""
+    if server.is_socket and (file := _SOCKET_FILE.fullmatch(PurePath(server.host).name)):
+        return str(PurePath(server.host).parent), file[1]
+    return server.host, str(server.port)
 
 
 def _classify(server: Server, role: str, output: str) -> Login:
@@ -124,9 +151,8 @@ def _classify(server: Server, role: str, output: str) -> Login:
 async def _run(
     server: Server, login: dict[str, str], password: bytes | None, script: str, timeout_s: float
 ) -> tuple[int, str]:
-    settings = {"host": server.host, "port": str(server.port), **login, "passfile": "{login}"}
-    if server.is_socket and (file := _SOCKET_FILE.fullmatch(PurePath(server.host).name)):
-        settings |= {"host": str(PurePath(server.host).parent), "port": file[1]}
+    host, port = find_address(server)
+    settings = {"host": host, "port": port, **login, "passfile": "{login}"}
     content = b""
     if password is not None:
         content = b"*:*:*:*:" + password.replace(b"\\", b"\\\\").replace(b":", b"\\:") + b"\n"

@@ -10,14 +10,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from strongroom.cluster.features.hook_programs import login, redis_client
+from strongroom.cluster.features.hook_programs.passwords import (
+    check_restorable,
+    encode_password,
+    passwords_of,
+    revoked_password,
+    text_of,
+)
 from strongroom.cluster.features.hook_programs.redis_saving import check_saving, save_users
 from strongroom.cluster.features.hook_programs.server import (
     GENERATED,
     Server,
     explain_own_account,
-    passwords_of,
-    revoked_password,
-    text_of,
 )
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall, HookResult
 from strongroom.cluster.protocol.errors import HookFailed
@@ -31,6 +35,17 @@ class _State:
     digests: list[str]
     """The digests of the user's passwords, in the server's order."""
     info: dict[str, str]
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the server is neither a node of a cluster nor a sentinel."""
+        # The second name is Valkey's.
+        mode = self.info.get("redis_mode") or self.info.get("server_mode", "standalone")
+        return mode == "standalone"
+
+    @property
+    def has_replicas(self) -> bool:
+        return self.info.get("connected_slaves", "0") != "0"
 
 
 async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
@@ -82,7 +97,10 @@ async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
         ("ACL", "SETUSER", name, "off", f"#{digest}", f"!{digest}"),
         ("ACL", "DELUSER", name),
     )
-    return replace(await _test_login(server, call, state), warning=warning)
+    others = None
+    if any(_is_among(_digest(value), state.digests) for value in passwords_of([call.previous])):
+        others = _name_other_passwords(server, state, call)
+    return replace(await _test_login(server, call, state), warning=warning, other_passwords=others)
 
 
 async def _test_login(server: Server, call: HookCall, state: _State) -> HookResult:
@@ -113,10 +131,22 @@ async def _fetch_state(server: Server) -> _State:
 
 def _check_setup(server: Server, call: HookCall, state: _State) -> None:
     """Raise CredentialRefused if the clients or the hook could not log in after a rotation."""
+    check_restorable(call)
+    if not state.is_standalone:
+        raise CredentialRefused(
+            "the hook's address is a node of Redis Cluster or a sentinel, and the other nodes "
+            "would keep the old password; for these, see docs/how-to/hooks.md#write-a-hook"
+        )
     if state.info.get("role") == "slave" and "replica" not in server.allowed:
         raise CredentialRefused(
             "the hook's address is a replica, whose users the primary does not get; name the "
             'primary, or set replica = "allow" if the clients use only this replica'
+        )
+    if state.has_replicas and call.is_routine and "replica" not in server.allowed:
+        raise CredentialRefused(
+            "the server has replicas, which do not get its users, so a failover would bring the "
+            'old password back; set replica = "allow" if no client ever logs in at a replica, or '
+            "you copy the users yourself"
         )
     if "off" in state.flags:
         raise CredentialRefused(
@@ -133,7 +163,7 @@ def _check_setup(server: Server, call: HookCall, state: _State) -> None:
 
 async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
     password = revoked_password(call)
-    digest, retained = _digest(password), [_digest(other) for other in passwords_of(call.retained)]
+    digest = _digest(password)
     was_accepted = _is_among(digest, state.digests)
     if was_accepted:
         restored = passwords_of([call.previous]) if call.action is HookAction.ROLLBACK else []
@@ -156,12 +186,13 @@ async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
         login.judge_revoked_login(
             call.revoked, await redis_client.log_in(server, password), login.NO_CREDENTIAL
         )
-    others = _name_other_passwords(server, after, {*retained, _own_digest(server)})
+    others = _name_other_passwords(server, after, call)
     return HookResult(other_passwords=others, open_sessions=sessions)
 
 
-def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tuple[str, ...]:
+def _name_other_passwords(server: Server, state: _State, call: HookCall) -> tuple[str, ...]:
     user = server.account
+    known = {*map(_digest, passwords_of(call.retained)), _own_digest(server)}
     if "nopass" in state.flags:
         return (f"user {user} accepts any password; `ACL SETUSER {user} >PASSWORD` ends that",)
     return tuple(
@@ -186,9 +217,9 @@ async def _count_sessions(server: Server) -> int | None:
 
 
 def _mention_replicas(state: _State, result: HookResult) -> HookResult:
-    if not result.checked or state.info.get("connected_slaves", "0") == "0":
+    if not result.checked or (state.is_standalone and not state.has_replicas):
         return result
-    reason = "this holds for the primary only: Redis does not copy passwords to its replicas"
+    reason = "this holds for one server only: Redis does not copy passwords to replicas or shards"
     return replace(result, checked=False, not_checked_reason=reason)
 
 
@@ -226,4 +257,4 @@ def _is_among(digest: str, others: Iterable[str]) -> bool:
 
 def _digest(password: str) -> str:
     """Return the SHA-256 hex digest of `password`, which is the form that Redis stores."""
-    return hashlib.sha256(password.encode()).hexdigest()
+    return hashlib.sha256(encode_password(password)).hexdigest()

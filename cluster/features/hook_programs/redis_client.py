@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.features.hook_programs.login import CLEARTEXT, Login, Outcome
+from strongroom.cluster.features.hook_programs.passwords import encode_password
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.pki.tls import load_chain
@@ -59,7 +60,7 @@ async def log_in(server: Server, password: str) -> Login:
     """
     if not server.may_send_password:
         return CLEARTEXT
-    command = [b"AUTH", server.account.encode(), password.encode()]
+    command = [b"AUTH", server.account.encode(), encode_password(password)]
     (response,) = await _exchange(server, None, [command])
     if response == ErrorResponse("WRONGPASS"):
         return Login(Outcome.WRONG_PASSWORD, f"wrong password, or user {server.account} is off")

@@ -11,12 +11,9 @@ Reference: docs/how-to/hooks.md#rotate-a-database-password.
 import ipaddress
 import re
 import ssl
-from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.cluster.hook.contract import Credential, HookCall
 from strongroom.cluster.hook.description import Description
 from strongroom.cluster.hook.endpoint import load_client_certificate
 from strongroom.cluster.protocol.errors import HookFailed
@@ -134,48 +131,6 @@ def explain_own_account(account: str) -> str:
         f"the hook logs in as {account}, whose password it changes, and would lock itself out; "
         f"create a user for the hook, see {MANUAL}"
     )
-
-
-def passwords_of(credentials: Iterable[Credential]) -> list[str]:
-    """Return the credentials' values as strings, skipping destroyed and invalid passwords."""
-    passwords = []
-    for credential in credentials:
-        with suppress(HookFailed):
-            passwords.append(text_of(credential))
-    return passwords
-
-
-def revoked_password(call: HookCall) -> str:
-    """Return the password that the hook is asked to revoke.
-
-    Raises HookFailed if a version of the secret that is still valid has the same password.
-    """
-    password = text_of(call.revoked)
-    for retained in call.retained:
-        if password in passwords_of([retained]):
-            raise HookFailed(
-                f"version {call.revoked.version} has the same value as version "
-                f"{retained.version}, which is in use; it stays valid until that one is retired"
-            )
-    return password
-
-
-def text_of(credential: Credential) -> str:
-    """Return a credential's password as a string, without a trailing newline.
-
-    Raises HookFailed if the value was destroyed, or is not one line of printable ASCII.
-    """
-    if credential.value is None:
-        raise HookFailed(f"the value of version {credential.version} is no longer stored")
-    try:
-        text = credential.value.reveal().decode("ascii").removesuffix("\n").removesuffix("\r")
-    except UnicodeDecodeError:
-        text = ""
-    if not text or not text.isprintable():
-        raise HookFailed(
-            f"version {credential.version} is not a password: that is one line of ASCII"
-        )
-    return text
 
 
 def first_line(output: str) -> str:

@@ -24,6 +24,7 @@ class RecordedCall:
     previous: int
     active: tuple[int, ...] = ()
     is_previous_revoked: bool = False
+    is_routine: bool = True
 
 
 @dataclass
@@ -63,7 +64,9 @@ class CredentialIssuer(Hooks):
         self.check(name)
         versions = call.new.version, call.previous.version, tuple(c.version for c in call.active)
         self.calls.append(
-            RecordedCall(call.operation, call.action, *versions, call.previous.is_revoked)
+            RecordedCall(
+                call.operation, call.action, *versions, call.previous.is_revoked, call.is_routine
+            )
         )
         if self.hangs is not None:
             await self.hangs.wait()
@@ -77,7 +80,12 @@ class CredentialIssuer(Hooks):
         return self.result
 
     async def test(
-        self, name: str, operation: str, secret: str, current: Credential | None = None
+        self,
+        name: str,
+        operation: str,
+        secret: str,
+        current: Credential | None = None,
+        active: tuple[Credential, ...] = (),
     ) -> HookResult:
         """Simulate a rotation hook's self-test, which fails if that action is in `self.refuses`."""
         self.check(name)

@@ -21,6 +21,9 @@ from tests.harness.clusters.running import wait_until
 SECRET = "db-password"
 HOOK_PASSWORD = "4dm1n: of\\the \"hook's # own"
 """The hook's database password, with characters that configuration files treat specially."""
+ACCENTED = "S\u00e9same-2026"
+NO_PASSWORDS = ("user=web\npassword=first", "S\udce9same")
+"""Values that are not one line of UTF-8. The second has an accent in Latin-1."""
 SEEMS_REMOTE = "127.1"
 """A spelling of the loopback address that a hook's configuration treats as a remote host."""
 _PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
@@ -39,7 +42,7 @@ def write_hook_config(directory: Path, **fields: str) -> Hooks:
 
 def build_hook_credential(number: int, value: str) -> Credential:
     """Return the `Credential` that a rotation hook receives for this version number and value."""
-    return Credential(VersionNumber(number), SecretBytes(value.encode()))
+    return Credential(VersionNumber(number), SecretBytes(value.encode(errors="surrogateescape")))
 
 
 async def call_db_hook(
@@ -52,6 +55,7 @@ async def call_db_hook(
     active: Sequence[str] = (),
     old_version: int = 1,
     is_old_revoked: bool = False,
+    is_urgent: bool = False,
 ) -> HookResult:
     """Call the hook `db` with one action of a rotation from the value `old` to `new`."""
     others = tuple(
@@ -59,7 +63,7 @@ async def call_db_hook(
     )
     previous = replace(build_hook_credential(old_version, old), is_revoked=is_old_revoked)
     pair = build_hook_credential(old_version + 1, new), previous
-    return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
+    return await hooks.call("db", HookCall("op1", action, secret, *pair, others, is_urgent))
 
 
 async def run_hook_test(hooks: Hooks, current: str | None = None) -> HookResult:

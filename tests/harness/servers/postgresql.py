@@ -16,6 +16,7 @@ import pytest
 from tests.harness.clusters.running import wait_until
 from tests.harness.network.ports import find_free_ports
 
+_NEWEST: Final = Path(__file__).parents[3] / ".tools/postgresql"
 _NOBODY: Final = 65_534
 _HBA: Final = ("local all all scram-sha-256", "host all all 127.0.0.1/32 scram-sha-256")
 
@@ -83,6 +84,16 @@ class PostgreSQL:
         )
         return result.stdout.strip()
 
+    def type_script(self, script: str, password: str) -> None:
+        """Type `script` into the superuser's psql, and `password` if its last line asks for one."""
+        subprocess.run(
+            [self.programs / "psql", "-Xqv", "ON_ERROR_STOP=1", f"{self.database} user=admin"],
+            input=script + (f"{password}\n" * 2 if "\\password" in script else ""),
+            text=True,
+            check=True,
+            start_new_session=True,  # without a terminal, psql reads the password from its input
+        )
+
     @contextmanager
     def session(self, user: str, password: str) -> Iterator[Callable[[str], str]]:
         """Open a psql session; yield a function that runs a statement and returns its one row."""
@@ -115,9 +126,9 @@ class PostgreSQL:
 
 
 @contextmanager
-def run_postgresql(**more: object) -> Iterator[PostgreSQL]:
+def run_postgresql(programs: Path | None = None, **more: object) -> Iterator[PostgreSQL]:
     """Run a PostgreSQL server that logs every statement; skip the test if it is not installed."""
-    programs = find_programs()
+    programs = programs or find_programs()
     base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
     if os.geteuid() == 0:
         os.chown(base, _NOBODY, _NOBODY)
@@ -158,6 +169,19 @@ def find_programs() -> Path:
     if not found:
         pytest.skip("no PostgreSQL server; install Debian's package postgresql")
     return found[-1].resolve().parent
+
+
+@contextmanager
+def copy_newest_programs() -> Iterator[Path]:
+    """Yield the programs of the newest PostgreSQL, whose rules for roles differ from those of 15.
+
+    They are copied, because the server's user may not be able to reach the checkout.
+    """
+    if not _NEWEST.is_dir():
+        pytest.skip("no PostgreSQL in .tools; run `make test-tools`")
+    with tempfile.TemporaryDirectory(prefix="postgresql-") as directory:
+        shutil.copytree(_NEWEST, directory, symlinks=True, dirs_exist_ok=True)
+        yield Path(directory, "bin")
 
 
 def _build_argv(programs: Path, words: Sequence[object]) -> list[str]:

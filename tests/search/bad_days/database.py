@@ -1,6 +1,6 @@
 """A database in memory, with a hook that changes its passwords as the built-in hooks do."""
 
-from strongroom.cluster.features.hook_programs.server import passwords_of, text_of
+from strongroom.cluster.features.hook_programs.passwords import passwords_of, text_of
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookCall
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.fakes.hooks import CredentialIssuer

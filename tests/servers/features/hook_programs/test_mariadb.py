@@ -18,7 +18,9 @@ from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
+    ACCENTED,
     HOOK_PASSWORD,
+    NO_PASSWORDS,
     SEEMS_REMOTE,
     call_db_hook,
     mariadb_admits,
@@ -195,7 +197,7 @@ async def test_hook_reports_but_keeps_a_mariadb_password_that_strongroom_does_no
     restart_database(server)
     result = await call_db_hook(hooks, HookAction.RETIRE, NEW, GENERATED)
     (other,) = result.other_passwords
-    assert "rule 1 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
+    assert "rule 2 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
     assert result.checked is True
     assert result.open_sessions == 0
     logins = [mariadb_admits(server, "web", password) for password in ("first", GENERATED, NEW)]
@@ -203,7 +205,7 @@ async def test_hook_reports_but_keeps_a_mariadb_password_that_strongroom_does_no
 
     assert "without this rule, and with ALTER in place of CREATE" in other
     shown = query_as_root(server, other.split("`")[1])
-    run_as_root(server, re.sub(r"VIA .*? OR ", "VIA ", shown).replace("CREATE", "ALTER"))
+    run_as_root(server, re.sub(r" OR \w+ USING \S+", "", shown).replace("CREATE", "ALTER"))
     assert [mariadb_admits(server, "web", password) for password in ("first", NEW)] == [False, True]
 
 
@@ -219,8 +221,80 @@ async def test_revoking_one_password_keeps_all_other_ways_to_log_in_to_the_accou
     assert result == HookResult(open_sessions=0)
     assert mariadb_admits(server, "web", "first") is False
     assert try_old_and_new(server) == (True, True)
-    last = (server / "log").read_text().rpartition("ALTER USER")[2]
-    assert last.startswith(" 'web'@'localhost' IDENTIFIED VIA unix_socket OR ")
+    assert list_rules(server, OLD, NEW) == [NEW, OLD, "unix_socket"]
+
+
+def list_rules(server: Path, *passwords: str) -> list[str]:
+    """Return the account's rules in the server's order, with `passwords` in place of their hashes.
+
+    PyMySQL and Connector/Python reach only the first two rules, whatever their plugins.
+    """
+    shown = query_as_root(server, "SHOW CREATE USER web@localhost")
+    for password in passwords:
+        stored = query_as_root(server, f"SELECT PASSWORD(x'{password.encode().hex()}')").strip()
+        shown = shown.replace(f"mysql_native_password USING '{stored}'", password)
+        shown = shown.replace(f"BY PASSWORD '{stored}'", f"VIA {password}")
+    return re.split(r" OR (?!1)", shown.strip().partition(" VIA ")[2])
+
+
+async def test_new_password_and_the_one_in_use_are_the_first_two_rules(
+    server: Path, tmp_path: Path
+) -> None:
+    run_as_root(server, READ_RIGHT)
+    hooks, known = write_hook(server, tmp_path), ("first", GENERATED, "second", "third", "fourth")
+    # The clients use `first`, not the generated version 1.
+    for _ in range(2):
+        await call_db_hook(hooks, HookAction.PREPARE, "second", GENERATED)
+        assert list_rules(server, *known) == ["second", "first", GENERATED]
+    await call_db_hook(hooks, HookAction.RETIRE, "second", GENERATED)
+    await call_db_hook(hooks, HookAction.PREPARE, "third", "second")
+    assert list_rules(server, *known) == ["third", "second", "first"]
+    # Both fail, and `second` is the last that worked.
+    await call_db_hook(hooks, HookAction.PREPARE, "fourth", "third", active=["second"])
+    assert list_rules(server, *known) == ["fourth", "third", "second", "first"]
+    await call_db_hook(hooks, HookAction.ROLLBACK, "fourth", "second")
+    assert list_rules(server, *known) == ["second", "third", "first"]
+
+
+async def test_password_with_an_accent_is_restored_and_revoked(
+    server: Path, tmp_path: Path
+) -> None:
+    hooks = write_hook(server, tmp_path)
+    await call_db_hook(hooks, HookAction.PREPARE, ACCENTED, "first")
+    assert (await run_hook_test(hooks, ACCENTED)).checked
+    for action, is_valid in ((HookAction.ROLLBACK, True), (HookAction.RETIRE, False)):
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, ACCENTED)
+        assert (await call_db_hook(hooks, action, NEW, ACCENTED)).checked
+        assert mariadb_admits(server, "web", ACCENTED) is is_valid
+        assert mariadb_admits(server, "web", NEW) is not is_valid
+
+
+@pytest.mark.parametrize("value", NO_PASSWORDS, ids=["lines", "latin-1"])
+async def test_value_that_is_no_password_is_replaced_only_by_an_urgent_rotation(
+    server: Path, tmp_path: Path, value: str
+) -> None:
+    raw = value.encode(errors="surrogateescape").hex()
+    run_as_root(server, READ_RIGHT)
+    stored = query_as_root(server, f"SELECT PASSWORD(x'{raw}')").strip()
+    run_as_root(server, f"ALTER USER web@localhost IDENTIFIED BY PASSWORD '{stored}'")
+    hooks = write_hook(server, tmp_path)
+    await assert_refused(hooks, value, "could not restore")
+    assert [mariadb_admits(server, "web", password) for password in (value, NEW)] == [True, False]
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        await call_db_hook(hooks, action, NEW, value, is_urgent=True)
+    assert [mariadb_admits(server, "web", password) for password in (value, NEW)] == [False, True]
+
+
+async def test_hook_test_lists_other_passwords_only_beside_the_current_one(
+    server: Path, tmp_path: Path
+) -> None:
+    run_as_root(server, READ_RIGHT)
+    hooks = write_hook(server, tmp_path)
+    assert (await run_hook_test(hooks, "first")).other_passwords == ()
+    assert (await run_hook_test(hooks, NEW)).other_passwords is None
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, "first")
+    (other,) = (await run_hook_test(hooks, NEW)).other_passwords
+    assert "rule 2 of 2" in other
 
 
 async def test_rotation_is_refused_if_user_has_same_password_for_another_host(

@@ -6,18 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
+from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult, SqlMissing
 from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.servers.database import (
+    ACCENTED,
     HOOK_PASSWORD,
+    NO_PASSWORDS,
     SEEMS_REMOTE,
     call_db_hook,
     run_hook_test,
     write_hook_config,
 )
 from tests.harness.servers.hook_endpoint import Authority
-from tests.harness.servers.postgresql import PostgreSQL, run_postgresql
+from tests.harness.servers.postgresql import PostgreSQL, copy_newest_programs, run_postgresql
 
 OLD, NEW = "aaaaaaaa-canary-old-0123456789", "BBBB_bb-" + "canary-new-0123456789-_"
 INJECTED = "x'; ALTER ROLE red SUPERUSER; --"
@@ -30,8 +32,23 @@ def running() -> Iterator[PostgreSQL]:
         yield server
 
 
+@pytest.fixture(scope="module")
+def running_newest() -> Iterator[PostgreSQL]:
+    with copy_newest_programs() as programs, run_postgresql(programs) as server:
+        yield server
+
+
 @pytest.fixture
 def server(running: PostgreSQL) -> PostgreSQL:
+    return reset_roles(running)
+
+
+@pytest.fixture(params=["running", "running_newest"])
+def either_release(request: pytest.FixtureRequest) -> PostgreSQL:
+    return reset_roles(request.getfixturevalue(request.param))
+
+
+def reset_roles(running: PostgreSQL) -> PostgreSQL:
     """Reset the roles of the running PostgreSQL server, and return the server.
 
     The role `web` belongs to the application. The rotation hook logs in as `strongroom`, which may
@@ -40,7 +57,8 @@ def server(running: PostgreSQL) -> PostgreSQL:
     running.set_hba()
     running.query("DROP DATABASE IF EXISTS app")
     roles = running.query(
-        "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|admin)'"
+        "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|admin)' "
+        "ORDER BY oid DESC"
     )
     password = HOOK_PASSWORD.replace("'", "''")
     running.query(
@@ -166,8 +184,9 @@ async def test_password_cannot_inject_sql_or_psql_commands(
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     await call_db_hook(hooks, HookAction.ROLLBACK, "second", INJECTED)
     assert server.admits("web", INJECTED)
-    with pytest.raises(HookFailed, match="version 1 is not a password"):
-        await call_db_hook(hooks, HookAction.ROLLBACK, "second", f"x\n\\! touch {tmp_path}/owned\n")
+    lines = f"x\n\\! touch {tmp_path}/owned\n"
+    for action in (HookAction.PREPARE, HookAction.RETIRE, HookAction.ROLLBACK):
+        await call_db_hook(hooks, action, "second", lines, is_urgent=True)
     assert not (tmp_path / "owned").exists()
     with pytest.raises(HookFailed, match="names no role"):
         await call_db_hook(write_hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
@@ -364,7 +383,148 @@ async def test_hook_and_server_verify_each_others_certificates(
     chain, key = authority.issue(tmp_path, "client", server=False)
     tls["ca_file"] = str(issuing.write_der(tmp_path))
     hooks = write_hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
-    assert await run_hook_test(hooks) == HookResult()
+    assert (await run_hook_test(hooks)).checked
     Authority("issuing", parent=authority).write_der(tmp_path)
     with pytest.raises(HookFailed, match="certificate verify failed"):
         await run_hook_test(hooks)
+
+
+@pytest.mark.parametrize(
+    "password",
+    [
+        pytest.param(ACCENTED, id="accent"),
+        pytest.param("Se\u0301same", id="combining accent"),
+        pytest.param("\ufb01n\u00a0de\u00adsaison\u200b", id="mapped"),
+        pytest.param("\u00ad", id="mapped to nothing"),
+        pytest.param("e\u0301\U0001f511", id="newer than SASLprep"),
+        pytest.param("e\u0301\u0340", id="prohibited before normalisation"),
+        pytest.param("\u0627\ufe8e", id="right to left"),
+        pytest.param("\u0627e\u0301\u0627", id="both directions"),
+    ],
+)
+async def test_password_outside_ascii_logs_in_after_a_rollback(
+    server: PostgreSQL, tmp_path: Path, password: str
+) -> None:
+    server.query(f"ALTER ROLE web PASSWORD '{password}'")
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, password)
+    assert not server.admits("web", password)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, password)
+    assert server.admits("web", password)
+
+
+@pytest.mark.parametrize("value", NO_PASSWORDS, ids=["lines", "latin-1"])
+async def test_value_that_is_no_password_is_replaced_only_by_an_urgent_rotation(
+    server: PostgreSQL, tmp_path: Path, value: str
+) -> None:
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
+    with pytest.raises(HookFailed, match="could not restore"):
+        await run_hook_test(hooks, value)
+    with pytest.raises(CredentialRefused, match="could not restore"):
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, value)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, value)
+    assert server.admits("web", "first")
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        await call_db_hook(hooks, action, NEW, value, is_urgent=True)
+    assert server.admits("web", NEW)
+
+
+async def test_refused_current_password_stops_neither_test_nor_rotation(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
+    assert not (await run_hook_test(hooks, "outdated")).checked
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, "outdated")
+    assert server.admits("web", NEW)
+
+
+async def find_missing_sql(hooks: Hooks, current: str | None = None) -> tuple[str, ...]:
+    with pytest.raises(SqlMissing) as missing:
+        await run_hook_test(hooks, current)
+    return missing.value.statements
+
+
+async def test_rotation_is_refused_without_the_right_to_revoke_the_current_role(
+    running_newest: PostgreSQL, tmp_path: Path
+) -> None:
+    server = reset_roles(running_newest)
+    hooks = write_hook(server, tmp_path)
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
+    # As pg_upgrade leaves a role that the hook created in PostgreSQL 15.
+    server.query(f"REVOKE web_{OLD[:8]} FROM strongroom")
+    statements = await find_missing_sql(hooks, OLD)
+    with pytest.raises(CredentialRefused, match="ADMIN OPTION") as refused:
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    assert OLD[:8] not in refused.value.message
+    assert list_version_roles(server) == [f"web_{OLD[:8]}"]
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
+
+    assert statements == (f'GRANT "web_{OLD[:8]}" TO "strongroom" WITH ADMIN OPTION',)
+    server.query(statements[0])
+    await run_hook_test(hooks, OLD)
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    assert can_log_in(server, OLD)
+    await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
+    assert [can_log_in(server, value) for value in (OLD, NEW)] == [False, True]
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "ALTER ROLE strongroom NOCREATEROLE; REVOKE web FROM strongroom",
+        "ALTER ROLE web SUPERUSER",
+    ],
+)
+async def test_missing_right_changes_nothing_and_the_sql_of_the_test_grants_it(
+    either_release: PostgreSQL, tmp_path: Path, kind: str, fault: str
+) -> None:
+    server, hooks = either_release, write_hook(either_release, tmp_path, type=kind)
+    server.query(fault)
+    statements = await find_missing_sql(hooks)
+    with pytest.raises(CredentialRefused):
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
+    assert server.admits("web", "first")
+    server.query(";".join(statements))
+    await run_hook_test(hooks)
+    assert (await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)).checked
+
+
+@pytest.mark.parametrize("role", ["strongroom", "web"])
+async def test_sql_of_the_test_creates_a_missing_role(
+    either_release: PostgreSQL, tmp_path: Path, role: str
+) -> None:
+    server, hooks = either_release, write_hook(either_release, tmp_path)
+    server.query(f"DROP ROLE {role}")
+    script = "".join(f"{statement};\n" for statement in await find_missing_sql(hooks))
+    server.type_script(script, HOOK_PASSWORD)
+    assert (await run_hook_test(hooks)).checked
+
+
+async def test_role_of_a_version_may_replicate_if_the_account_may(
+    either_release: PostgreSQL, tmp_path: Path
+) -> None:
+    server, hooks = either_release, write_hook(either_release, tmp_path)
+    server.query("ALTER ROLE web REPLICATION")
+    with pytest.raises(CredentialRefused):
+        await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
+    assert list_version_roles(server) == []
+    server.query(";".join(await find_missing_sql(hooks)))
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
+    user = f"web_{OLD[:8]} replication=database"
+    assert server.query("IDENTIFY_SYSTEM", user=user, password=OLD[8:])
+    for action in (HookAction.PREPARE, HookAction.RETIRE):
+        await call_db_hook(hooks, action, NEW, OLD)
+    assert not can_log_in(server, OLD)
+
+
+async def test_hook_test_lists_other_logins_only_beside_the_current_one(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    hooks = write_hook(server, tmp_path)
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
+    assert (await run_hook_test(hooks, NEW)).other_passwords is None
+    (other,) = (await run_hook_test(hooks, OLD)).other_passwords
+    server.query(other.split("`")[1])
+    assert (await run_hook_test(hooks, OLD)).other_passwords == ()

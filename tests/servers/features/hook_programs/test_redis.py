@@ -13,7 +13,9 @@ from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.clusters.running import wait_until
 from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
+    ACCENTED,
     HOOK_PASSWORD,
+    NO_PASSWORDS,
     SEEMS_REMOTE,
     call_db_hook,
     query_redis,
@@ -153,7 +155,9 @@ def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> Ho
     return hooks
 
 
-async def assert_refused_unchanged(hooks: Hooks, base: Path, reason: str) -> None:
+async def assert_refused_unchanged(
+    hooks: Hooks, base: Path, reason: str, current: str = OLD
+) -> None:
     """Assert that the Redis rotation hook refuses to set a new password, and changes no user.
 
     Both a trial run and a real attempt must fail with a message that matches `reason`. Rolling back
@@ -161,10 +165,10 @@ async def assert_refused_unchanged(hooks: Hooks, base: Path, reason: str) -> Non
     """
     before = query_redis(base, "ACL", "LIST")
     with pytest.raises(HookFailed, match=reason):
-        await run_hook_test(hooks, OLD)
+        await run_hook_test(hooks, current)
     with pytest.raises(CredentialRefused, match=reason):
-        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
-    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, current)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, current)
     assert query_redis(base, "ACL", "LIST") == before
 
 
@@ -280,9 +284,66 @@ async def test_rotation_on_a_redis_replica_is_refused_unless_explicitly_allowed(
         )
         assert try_old_and_new(primary) == (True, False)
         assert try_old_and_new(replica) == (True, True)
+
+
+@pytest.mark.parametrize("way_on", ["allowed", "urgent"])
+async def test_primary_with_a_replica_is_rotated_only_if_allowed_or_urgent(
+    tmp_path: Path, way_on: str
+):
+    (port,) = find_free_ports(1)
+    with (
+        run_redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
+        run_redis(f"replicaof 127.0.0.1 {port}"),
+    ):
+        add_users(primary)
         wait_until(lambda: "connected_slaves:1" in query_redis(primary, "INFO"), "it replicates")
-        result = await call_db_hook(write_hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
-        assert "does not copy passwords to its replicas" in result.not_checked_reason
+        await assert_refused_unchanged(write_hook(primary, tmp_path), primary, "has replicas")
+        hooks = write_hook(primary, tmp_path, replica="allow" if way_on == "allowed" else "refuse")
+        for action in (HookAction.PREPARE, HookAction.RETIRE):
+            result = await call_db_hook(hooks, action, NEW, OLD, is_urgent=way_on == "urgent")
+            assert not result.checked
+        assert try_old_and_new(primary) == (False, True)
+
+
+async def test_node_of_a_redis_cluster_is_never_rotated(tmp_path: Path):
+    port, bus = find_free_ports(2)
+    settings = "cluster-enabled yes", f"cluster-port {bus}", "bind 127.0.0.1"
+    with run_redis(*settings, arguments=["--port", str(port)]) as base:
+        add_users(base)
+        hooks = write_hook(base, tmp_path, replica="allow")
+        await assert_refused_unchanged(hooks, base, "Redis Cluster")
+        with pytest.raises(CredentialRefused, match="Redis Cluster"):
+            await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD, is_urgent=True)
+        assert try_old_and_new(base) == (True, False)
+
+
+@pytest.mark.parametrize("value", [ACCENTED, *NO_PASSWORDS], ids=["accent", "lines", "latin-1"])
+async def test_any_value_is_revoked_but_only_a_password_by_a_routine_rotation(
+    tmp_path: Path, value: str
+):
+    with run_redis("maxclients 100") as base:
+        add_users(base)
+        query_redis(base, "ACL", "SETUSER", "web", "resetpass", f">{value}")
+        hooks, is_urgent = write_hook(base, tmp_path), value != ACCENTED
+        if is_urgent:
+            await assert_refused_unchanged(hooks, base, "could not restore", value)
+        assert redis_admits(base, "web", value)
+        for action in (HookAction.PREPARE, HookAction.RETIRE):
+            assert (
+                await call_db_hook(hooks, action, NEW, value, is_urgent=is_urgent) == HookResult()
+            )
+        assert [redis_admits(base, "web", password) for password in (value, NEW)] == [False, True]
+
+
+async def test_hook_test_lists_other_passwords_only_beside_the_current_one(tmp_path: Path):
+    with run_redis("maxclients 100") as base:
+        add_users(base)
+        hooks = write_hook(base, tmp_path)
+        assert (await run_hook_test(hooks, OLD)).other_passwords == ()
+        assert (await run_hook_test(hooks, NEW)).other_passwords is None
+        query_redis(base, "ACL", "SETUSER", "web", f">{NEW}")
+        (other,) = (await run_hook_test(hooks, NEW)).other_passwords
+        assert "number 1 of 2" in other
 
 
 async def test_rotation_hook_refuses_to_replace_the_password_that_it_logs_in_with(tmp_path: Path):
