@@ -78,6 +78,12 @@ class Hooks:
         """Return whether the hook `name` is known to replace an account's only password."""
         return bool(name) and self.find_kind(name) == "postgresql-one-role"
 
+    def count_usable_passwords(self, name: str) -> int | None:
+        """Return how many passwords the clients of a hook's account can use at once, if limited."""
+        if self.has_one_password(name):
+            return 1
+        return 2 if name and self.find_kind(name) == "mariadb" else None
+
     def find_secret(self, name: str) -> str:
         """Return the name of the secret that the database hook `name` is configured for.
 
@@ -126,11 +132,17 @@ class Hooks:
         return HookResult()
 
     async def test(
-        self, name: str, operation: str, secret: str, current: Credential | None = None
+        self,
+        name: str,
+        operation: str,
+        secret: str,
+        current: Credential | None = None,
+        active: tuple[Credential, ...] = (),
     ) -> HookResult:
         """Test the hook called `name` without changing any credential. Raises HookFailed.
 
         A database hook tries to log in with `current`, which is its secret's primary version.
+        `active` has the other versions that it has yet to revoke.
 
         Any other hook is sent the action `test` and the secret's name (`secret`). No values are
         sent, in case the hook mistakes the test for a real rotation.
@@ -143,7 +155,7 @@ class Hooks:
             made = Credential(VersionNumber(0), SecretBytes(operation.encode()))
             if current is None:
                 current = Credential(VersionNumber(0), None)
-            call = HookCall(operation, HookAction.TEST, hook.secret, made, current)
+            call = HookCall(operation, HookAction.TEST, hook.secret, made, current, active)
             return await self._run_with_timeout(hook.test(call, self.timeout_s))
         new, previous = Credential(VersionNumber(2), None), Credential(VersionNumber(1), None)
         try:

@@ -9,7 +9,7 @@ from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT, read_password
 from strongroom.cluster.client.this_release import require_upgraded_managers
-from strongroom.cluster.features.hook_checks.reports import LONGEST_S, report_tests
+from strongroom.cluster.features.hook_checks.reports import LONGEST_S, print_template, report_tests
 from strongroom.cluster.hook.description import CREDENTIALS, SUFFIX, list_files, parse_fields
 from strongroom.cluster.host.durable import advise_erasing
 from strongroom.cluster.protocol.api import stored_hooks as api
@@ -40,11 +40,12 @@ def add_hook(args: Namespace) -> int:
         added = connection.send(request, timeout_s=LONGEST_S)
     if args.format == "json":
         output.print_json(added)
-    if not report_tests(name, added["managers"]):
+    if not report_tests(args, name, added["managers"]):
         output.complain("nothing was stored; correct that, and run this command again")
         return output.ExitCode.FAILED
     if args.format != "json":
         output.say(_describe_success(args, added))
+        print_template(args, added["managers"])
     _warn_of_leftovers(args, added, paths)
     return output.ExitCode.DONE
 

@@ -35,6 +35,13 @@ class HookTarget(Written):
     secret: str
 
 
+class MissingSql(TypedDict):
+    """What a superuser must run in psql before the hook works. The statements have no semicolon."""
+
+    cause: str
+    statements: list[str]
+
+
 class HookOutcome(LoginGap):
     """The result of a hook's test."""
 
@@ -44,6 +51,10 @@ class HookOutcome(LoginGap):
     """Why the hook's test did not attempt to log in to the third party."""
     warning: NotRequired[str]
     """How the hook's current settings could cause harm in a rotation; normally empty."""
+    missing_sql: NotRequired[MissingSql]
+    """Present if SQL solves the problem."""
+    template: NotRequired[str]
+    """For a PostgreSQL hook that works, a template of the URL with which services log in."""
 
 
 class HookTested(HookTarget, HookOutcome):

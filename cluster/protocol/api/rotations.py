@@ -119,6 +119,8 @@ class RotationStarted(Written, LeakWarnings, ReadOnceWarning, LoginGap):
     """
     requested_at: NotRequired[str]
     urgent: NotRequired[bool]
+    reason: NotRequired[str]
+    """Present if `step` is `queued` because the rotation would lock a program out."""
 
 
 class RotationCancelled(Written):
@@ -137,6 +139,8 @@ class QueuedRotation(TypedDict):
     operation: str
     requested_at: str
     requested_by: str
+    reason: NotRequired[str]
+    """Present while the rotation waits because it would lock a program out. It says what to do."""
 
 
 class Holder(TypedDict):

@@ -286,8 +286,11 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     other_passwords: tuple[str, ...] = ()
     """Descriptions of additional passwords that the third party accepts for the same account.
 
-    The hook found these passwords at the last revocation. A description never contains a password.
+    The hook found these passwords at its last revocation or test. A description never contains a
+    password.
     """
+    other_passwords_tested_at: float | None = None
+    """When a test of the hook last wrote `other_passwords`; None if none has."""
     confined_to: tuple[str, ...] = ()
     """The constraints that a node must satisfy to get this secret."""
     owner_decides: bool = False

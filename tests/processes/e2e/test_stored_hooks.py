@@ -71,7 +71,8 @@ def test_hook_added_at_one_manager_survives_the_leader_and_a_restore(server):
     with empty_cluster("etcd") as cluster:
         agent, admin = cluster.initialise(3).add_agent(), open_admin_shell(cluster)
         added = add_hook(admin, server, cluster.managers[1])
-        assert (added.code, added.stdout) == (0, "hook db is stored, and works on m2, m1, m3\n")
+        assert added.code == 0
+        assert added.stdout.startswith("hook db is stored, and works on m2, m1, m3\n")
         admin.ok("secret", "create", "db-password", "--generate", "password", "--hook", "db")
         admin.ok("secret", "update", "db-password", "--overlap", "2s")
         admin.ok("service", "create", "web", "--secret", "db-password")

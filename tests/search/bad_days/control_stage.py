@@ -93,7 +93,9 @@ class ControlStage(Stage):
         view = self._lab.view
         return [
             *object_findings.failed_rotations(view, ADMIN),
-            *reports.findings(view, ADMIN, self._lab.clock.now_s(), self.database.has_one_password),
+            *reports.findings(
+                view, ADMIN, self._lab.clock.now_s(), self.database.count_usable_passwords
+            ),
             *object_findings.failing_services(view, ADMIN),
             *object_findings.paused_rollouts(view, ADMIN),
         ]

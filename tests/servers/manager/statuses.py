@@ -33,7 +33,7 @@ def build_status(cluster: InitialisedCluster, provider: Path | None = None) -> C
         cluster.started,
         cluster.cases.requests,
         cluster.cases.presence,
-        cluster.cases.hooks.has_one_password,
+        cluster.cases.hooks.count_usable_passwords,
     )
 
 

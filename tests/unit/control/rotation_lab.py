@@ -72,7 +72,10 @@ class RotationLab:
         status` would show to the operator `principal`.
         """
         found = reports.findings(
-            self.control.view, principal, self.control.clock.now_s(), self.party.has_one_password
+            self.control.view,
+            principal,
+            self.control.clock.now_s(),
+            self.party.count_usable_passwords,
         )
         return [str(row["why"]) for row in found]
 

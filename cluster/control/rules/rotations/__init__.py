@@ -9,5 +9,6 @@ old password revoked. Each step is stored, so that another manager can continue.
     revocations           old versions that the other system may still accept
     retention             when the value of an old version may be removed
     holders               the programs and nodes for which a revocation waits
+    lockouts              the programs for which a rotation waits before it begins
     reports               rotations and revocations as shown by `status` and the API
 """

@@ -5,7 +5,7 @@ a variable, and a node that is down gets nothing. Revoking the version would loc
 routine revocation waits for its holders. A version that may have leaked has none.
 
 If an account has only one password, setting the new one revokes the old one, and no wait helps.
-Such a rotation does not begin while anybody would be left with the old password.
+Such a rotation does not begin while anybody would be left with the old password (`lockouts`).
 
 Source: docs/design/rotation.md#holders-of-an-old-version.
 """
@@ -105,6 +105,13 @@ def list_left_behind(view: View, secret: SecretRecord) -> Iterator[Holder]:
         elif status is not None:
             targets = set(_list_targets(view, service, secret))
             yield from (Holder(service, node, *found) for found in _list_fixed(status, targets))
+
+
+def list_pinning(view: View, secret: SecretRecord, number: int) -> Iterator[Holder]:
+    """Yield the places in which a service's current settings pin version `number`."""
+    for service, node, _status in _list_users(view, secret):
+        if number in versions.pinned_by(secret.id, [service.spec]):
+            yield Holder(service, node, Holding.PINNED)
 
 
 def explain_wait(holders: list[Holder], principal: Principal | None) -> str:

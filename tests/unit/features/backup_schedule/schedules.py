@@ -38,6 +38,6 @@ async def read_status_findings(lab: BackupLab) -> str:
     founded = lab.founded
     status = ClusterStatus(
         founded.config, founded.store, founded.started, founded.cases.requests,
-        founded.cases.presence, founded.cases.hooks.has_one_password,
+        founded.cases.presence, founded.cases.hooks.count_usable_passwords,
     )  # fmt: skip
     return str((await status.read(ADA))["findings"])

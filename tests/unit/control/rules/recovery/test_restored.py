@@ -132,7 +132,7 @@ async def test_status_explains_that_an_overdue_rotation_is_paused_after_a_restor
     await begin_incarnation(lab, is_restore=True)
     lab.clock.advance(2 * EVERY_S)
     await rotating.carry_out(step_s=40)
-    (finding,) = reports.findings(lab.view, ADMIN, lab.clock.now_s(), lambda _hook: False)
+    (finding,) = reports.findings(lab.view, ADMIN, lab.clock.now_s(), lambda _hook: None)
     assert "overdue" in finding["why"]
     assert "paused after a restore" in finding["why"]
 

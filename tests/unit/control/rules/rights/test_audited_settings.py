@@ -74,7 +74,7 @@ EXCLUDED_FIELDS = {
         "patience_s changes_files causes is_rollback",
         "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
         "RotationSchedule": "next_at",
-        "SecretRecord": "next_number other_passwords keep_is_default",
+        "SecretRecord": "next_number other_passwords other_passwords_tested_at keep_is_default",
         "SecretVersion": "warned left_turn taken_back has_failed leaked leaked_digest "
         "generated_as outlasted_turn",
         "ServiceRecord": "spec_number previous_result kept_spec_number is_restored",

@@ -235,7 +235,7 @@ async def test_schedule_that_would_lock_a_holder_out_waits_and_is_reported(rotat
     await rotating.carry_out(step_s=10)
     assert rotating.party.actions() == []
     (finding,) = reports.findings(
-        lab.view, ADMIN, lab.clock.now_s(), rotating.party.has_one_password
+        lab.view, ADMIN, lab.clock.now_s(), rotating.party.count_usable_passwords
     )
     assert (finding["code"], finding["level"]) == ("rotation_overdue", "unhealthy")
     assert "service web on node n2" in finding["why"]
