@@ -1,9 +1,13 @@
 """A manager without a quorum can back up its secrets and a lost manager's audit exports."""
 
+import os
+import signal
 from pathlib import Path
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster, wait_until
+from tests.harness.host.frozen import freeze_process
+from tests.harness.host.processes import list_children
 
 
 def test_backup_made_without_quorum_includes_secrets_and_exported_audit_logs() -> None:
@@ -68,3 +72,21 @@ def test_backup_made_without_quorum_includes_secrets_and_exported_audit_logs() -
 
 def list_audit_exports(manager: Path) -> list[str]:
     return [path.name for path in manager.glob("data/audit/*.links")]
+
+
+def test_backup_of_a_manager_whose_etcd_is_frozen_is_refused_with_the_reason() -> None:
+    """On a full disk, etcd ends at every start, which has the same effect."""
+    with running_cluster(engine="etcd") as cluster:
+        (manager,) = cluster.managers
+        shell = CommandLine(cluster.base / "operator", cluster.env)
+        local = ("--admin-socket", str(manager.admin_socket))
+        (etcd,) = list_children(manager.pid)
+        freeze_process(etcd)
+        try:
+            refusal = shell.refused(5, "backup", "create", "file", *local)
+        finally:
+            os.kill(etcd, signal.SIGCONT)
+        assert "storage engine does not respond" in refusal
+        assert "the record cannot be written" in refusal
+        assert "RuntimeError" not in manager.text()
+        assert not list(shell.home.glob("file*"))
