@@ -86,3 +86,14 @@ def test_lease_request_times_out_early_enough_to_try_other_managers(lease_s, sea
     lease.ask(1, lease_s / 3)
     assert not lease.is_response_overdue(1, lease_s, search_at_s - 0.1)
     assert lease.is_response_overdue(1, lease_s, search_at_s)
+
+
+@pytest.mark.parametrize(("spec", "lease_s", "least_s"), [(NODE, 60.0, 40.0), (SHORT, 30.0, 20.0)])
+def test_file_survives_as_much_of_an_outage_as_the_manual_says(
+    spec: FileSpec, lease_s: float, least_s: float
+) -> None:
+    """In the worst case, the outage begins just when a renewal is due."""
+    lease = grant_lease(Lease(None), 0.0)
+    outage_s = next(now_s for now_s in range(60) if lease.is_due(LINK, lease_s, now_s))
+    assert lease.covers(spec, outage_s + least_s - 0.001)
+    assert not lease.covers(spec, outage_s + least_s)
