@@ -32,6 +32,8 @@ class StatusSource(Protocol):
 class ManagerRemover(Protocol):
     """Removes managers from the cluster; see `manager/membership/admission.py`."""
 
-    async def remove(self, context: RequestContext, name: str) -> Result[RemovedManager]:
+    async def remove(
+        self, context: RequestContext, name: str, *, wait: float = 0.0
+    ) -> Result[RemovedManager]:
         """Record the removal of a manager. Raises NotFound, Conflict."""
         ...

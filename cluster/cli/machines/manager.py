@@ -7,7 +7,7 @@ from typing import Final
 
 from strongroom.cluster.cli.shared.arguments import Parser, Verbs, duration, set_api_handler
 from strongroom.cluster.client import layouts, output
-from strongroom.cluster.client.connection import Connection, connect
+from strongroom.cluster.client.connection import RESPONSE_TIMEOUT_S, Connection, connect
 from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Unavailable
 
@@ -19,9 +19,15 @@ _TWO: Final = 2
 def remove(args: Namespace) -> int:
     """Remove a manager and wait until it has left the etcd cluster; return the exit code."""
     connection = connect(args)
-    response = connection.send(api.remove_manager(args.name))
+    # Nobody can be asked after the socket's own manager has stopped, so that one does the waiting.
+    wait_s = args.timeout if not args.detach and _is_local_manager(args) else 0.0
+    request = api.remove_manager(args.name, wait=wait_s)
+    response = connection.send(request, timeout_s=RESPONSE_TIMEOUT_S + wait_s)
     name = response["name"]
-    is_gone = not args.detach and _wait_until_removed(connection, response["id"], args.timeout)
+    is_gone = not args.detach and (
+        response.get("state") == "removed"
+        or _wait_until_removed(connection, response["id"], args.timeout - wait_s)
+    )
     output.warn(
         f"the disk of {name} still has the store, which its unlock keys decrypt; erase it "
         f"{'now' if is_gone else 'once the manager is removed'}, "
@@ -50,6 +56,19 @@ def remove(args: Namespace) -> int:
     if response["managers_left"] <= _TWO:
         output.warn("the remaining managers tolerate no failure; see `strongroom status`")
     return output.ExitCode.DONE
+
+
+def _is_local_manager(args: Namespace) -> bool:
+    """Return whether the manager to remove is the one whose admin socket gets the request."""
+    if args.admin_socket is None:
+        return False
+    from strongroom.cluster.client import admin_socket
+    from strongroom.cluster.protocol.api.admin import read_local_status
+
+    status = admin_socket.send(args.admin_socket, read_local_status())
+    managers = status["cluster"]["managers"] if "cluster" in status else []
+    own_ids = [manager["id"] for manager in managers if manager["name"] == status["name"]]
+    return args.name in {status["name"], *own_ids}
 
 
 def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: float) -> bool | None:

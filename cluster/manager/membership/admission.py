@@ -16,6 +16,7 @@ refuses to remove a running member until the other members are connected.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, NoReturn
@@ -290,14 +291,25 @@ class MemberRemoval:
     removal: ManagerRemoval
     own: Principal
     manager_id: ManagerId
+    removed: asyncio.Event | None = None
+    """Set when this manager's own etcd member has left the cluster."""
 
-    async def remove(self, context: RequestContext, name: str) -> Result[api.RemovedManager]:
+    async def remove(
+        self, context: RequestContext, name: str, *, wait: float = 0.0
+    ) -> Result[api.RemovedManager]:
         """Mark the manager `name` as leaving, so that the background task `run` removes it.
+
+        If that is this manager, wait up to `wait` seconds for the removal.
 
         Raises NotFound if there is no such manager, and Conflict if the manager cannot be removed.
         """
         self.removal.check(context.principal, name)
-        return await self.removal.begin(context, name, await self._fetch_live_managers())
+        result = await self.removal.begin(context, name, await self._fetch_live_managers())
+        if wait and self.removed is not None and result.body["id"] == self.manager_id:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.removed.wait(), wait)
+                result.body["state"] = "removed"
+        return result
 
     async def run(self) -> None:
         """Remove the managers that are recorded as leaving, until cancelled."""

@@ -1,8 +1,8 @@
 """API operations that list and remove managers, complete their joins, and finish an upgrade."""
 
-from typing import TypedDict
+from typing import Annotated, TypedDict
 
-from strongroom.cluster.protocol.api.declaration import Body, Written, operation
+from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
 
 class LearnerRequest(Body):
@@ -115,11 +115,15 @@ def promote_manager() -> PromotedManager:
 
 
 @operation("DELETE", "/v1/managers/{name}")
-def remove_manager(name: str) -> RemovedManager:
+def remove_manager(name: str, *, wait: Annotated[float, Bounds(ge=0)] = 0.0) -> RemovedManager:
     """Remove a manager.
 
     The manager's certificate is refused at once. The manager is removed from the etcd cluster as
     soon as etcd allows, and remains in the list of managers until then.
+
+    A removed manager stops, so it cannot be asked afterwards. If a manager is asked to remove
+    itself, it delays its response for up to `wait` seconds, until the state is `removed`. That is
+    meant for the admin socket.
     """
 
 

@@ -30,7 +30,6 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
 def test_manager_rm_reports_an_unknown_outcome_if_no_manager_answers_afterwards(
     run: Run, manager: Canned, context: Context, monkeypatch
 ) -> None:
-    """This happens on the admin socket of the removed manager, which stops once it is removed."""
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
     manager.on("DELETE /v1/managers/m3", (200, REMOVING))
     manager.on("GET /v1/managers", (503, {"error": {"code": "unavailable", "message": "stopping"}}))
