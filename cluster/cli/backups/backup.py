@@ -20,7 +20,7 @@ from strongroom.cluster.client import layouts, output
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.protocol.api import recovery_keys as api
 from strongroom.cluster.protocol.api.checked import present
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
+from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.key_checks import check_room_for_recovery_key
 from strongroom.cluster.protocol.plurals import counted
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
@@ -363,7 +363,7 @@ def _restore_store(args: Namespace, show_key: Callable[[SecretBytes], None]) -> 
     from contextlib import nullcontext
 
     from strongroom.cluster.cli.backups.backup_input import backup_files, check_standard_input
-    from strongroom.cluster.cli.backups.backup_sending import remove_unused_key, send_backup
+    from strongroom.cluster.cli.backups.backup_sending import advise_after_failure, send_backup
     from strongroom.cluster.cli.backups.restore_report import (
         choose_context_name,
         print_restore_report,
@@ -422,9 +422,9 @@ def _restore_store(args: Namespace, show_key: Callable[[SecretBytes], None]) -> 
                 keep(files, name, restored["reply"], key_pem)
             else:
                 _show_step(line.get("step", ""))
-    except ClusterError as error:
-        if has_key_file:
-            remove_unused_key(args.admin_socket, args.new_unlock_key_file, error)
+    except BaseException as error:
+        if restored is None:
+            advise_after_failure(args, name, error)
         raise
     output.clear_progress()
     restored = present(restored, "reply")

@@ -1,5 +1,7 @@
-"""The local side of a restore: sends the files to the manager, and cleans up after a refusal."""
+"""The local side of a restore: sends the files to the manager, and advises after a failure."""
 
+import shlex
+from argparse import Namespace
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -58,19 +60,30 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
     clear_progress()
 
 
-def remove_unused_key(socket_path: str, key_file: str, error: errors.ClusterError) -> None:
-    """After a failed restore, erase the unlock key file that was created for it.
+def advise_after_failure(args: Namespace, context: str, error: BaseException) -> None:
+    """Say how to go on after a restore's command has failed or was stopped.
 
-    The operator can then repeat the same command. If the restore might have succeeded despite
-    `error`, the file stays and a warning is printed.
+    If the manager has refused the restore, the unlock key file that was created for it is erased,
+    so that the operator can repeat the same command. `context` is the name for the new context.
     """
+    key_file = None if args.new_unlock_key_file == "-" else args.new_unlock_key_file
+    socket = f"--admin-socket {shlex.quote(args.admin_socket)}"
+    is_refused = isinstance(error, _REFUSALS) and not isinstance(error, errors.MalformedMessage)
+    if isinstance(error, errors.OutcomeUnknown) or not isinstance(error, Exception):
+        warn(
+            f"the restore may complete without this command; if `strongroom status {socket}` then "
+            "shows the state locked or serving, unlock the manager if necessary, and get your "
+            f"context with `strongroom operator renew {args.operator} --context {context} {socket}`"
+        )
+    if key_file is None:
+        return
     with suppress(errors.ClusterError, OSError):
-        if isinstance(error, _REFUSALS) and not isinstance(error, errors.MalformedMessage):
-            status = admin_socket.send(socket_path, api.read_local_status())
+        if is_refused:
+            status = admin_socket.send(args.admin_socket, api.read_local_status())
             if status.get("state") == "empty":
                 durable.erase(Path(key_file))
                 return
     warn(
-        f"if `strongroom status --admin-socket {socket_path}` still shows the state empty, the key "
-        f"in {key_file} is not in use: delete the file before you try again"
+        f"if `strongroom status {socket}` shows the state empty, the key in {key_file} is not in "
+        "use: delete the file before you try again; in any other state, the store needs that key"
     )

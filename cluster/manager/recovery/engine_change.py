@@ -18,7 +18,13 @@ from strongroom.cluster.manager.storage.engine_start import StartedEngine
 from strongroom.cluster.manager.storage.pausing import PausableManager
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
-from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    InvalidRequest,
+    NoQuorum,
+    OutcomeUnknown,
+    Unavailable,
+)
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 
 ReportProgress = Callable[[str | Step], None]
@@ -33,14 +39,16 @@ class Background:
         self._lock = lock
         self._task: asyncio.Task[None] | None = None
 
-    async def run(self, work: Callable[[ReportProgress], Awaitable[None]]) -> AsyncIterator[Step]:
+    async def run[Line](
+        self, work: Callable[[Callable[[str | Line], None]], Awaitable[None]]
+    ) -> AsyncIterator[Step | Line]:
         """Run `work` in a background task, and yield the progress that it reports.
 
         Exceptions from `work` propagate. Raises Conflict if a previous job is still running.
         """
         if self._task is not None and not self._task.done():
             raise Conflict("the engine is already being replaced; wait until that is done")
-        steps: asyncio.Queue[str | Step] = asyncio.Queue()
+        steps: asyncio.Queue[str | Line] = asyncio.Queue()
 
         async def run_locked() -> None:
             async with self._lock:
@@ -168,4 +176,17 @@ class EngineChanges:
         if failure is not None:
             # Each engine fails in its own way if something else has filled the disk meanwhile.
             await asyncio.to_thread(require_space)
-            raise failure
+            raise explain_lost_engine(failure)
+
+
+def explain_lost_engine[E: Exception](failure: E) -> E | Unavailable:
+    """Return the error to report after a copy of the store has failed, and was discarded.
+
+    The usual advice of these errors is about other managers and request ids. A copy has neither.
+    """
+    if isinstance(failure, NoQuorum | OutcomeUnknown):
+        return Unavailable(
+            "the storage engine stopped responding before the work was done; check `strongroom "
+            "status --admin-socket`, then run the same command again"
+        )
+    return failure

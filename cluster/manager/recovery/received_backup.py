@@ -22,6 +22,7 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.config import Config
 from strongroom.cluster.host.disk_space import describe_shortage, free_bytes, is_disk_full
 from strongroom.cluster.host.durable import flush_directory
+from strongroom.cluster.manager.recovery.engine_change import explain_lost_engine
 from strongroom.cluster.manager.storage.new_cluster import DataDirectory
 from strongroom.cluster.manager.storage.space_estimates import estimate_engine_bytes
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, StorageFull, Unavailable
@@ -132,7 +133,7 @@ class ReceivedBackup:
             return Unavailable(
                 f"{self.config.data_dir} cannot be used ({error.strerror}); nothing was restored"
             )
-        return error
+        return explain_lost_engine(error)
 
     def remove(self) -> None:
         """Delete the uploaded backup files.

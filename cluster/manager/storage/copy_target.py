@@ -14,6 +14,7 @@ from typing import Protocol
 
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.host.durable import flush_tree
+from strongroom.cluster.manager.cancellation import finish_if_cancelled
 from strongroom.cluster.manager.storage.engine_start import OPEN_S, StartedEngine, wait_for_engine
 from strongroom.cluster.protocol.errors import InvariantViolation
 
@@ -59,5 +60,5 @@ class CopyTarget:
     async def stop(self) -> None:
         """Stop the engine if it runs."""
         if self._started is not None:
-            await self._started.stop()
-            self._started = None
+            started, self._started = self._started, None
+            await finish_if_cancelled(started.stop())

@@ -157,11 +157,13 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
         other = disk / "other"
 
         async def restore_until_full(life: Lifecycle, full_at: str) -> None:
-            await life.receive_backup(0, path.read_bytes())
-            async for line in life.restore(build_request(unlock_key=key)):
-                if line.get("step", "").startswith(full_at) and not other.exists():
+            def fill_disk(step: object) -> None:
+                if str(step).startswith(full_at) and not other.exists():
                     status = os.statvfs(disk)
                     other.write_bytes(bytes(status.f_bavail * status.f_frsize))
+
+            await life.receive_backup(0, path.read_bytes())
+            await life._restore(build_request(unlock_key=key), fill_disk)
 
         async with run_manager(replace(config, data_dir=disk)) as life:
             for step in ("starting the engine", "comparing"):

@@ -1,9 +1,12 @@
 """A restore succeeds completely or leaves the manager empty. Old certificates lose access."""
 
 import asyncio
+import errno
 import os
 import shutil
-from collections.abc import AsyncGenerator, Callable
+import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -18,7 +21,8 @@ from strongroom.cluster.control.rules.recovery.restored import after_lost
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.recovery import received_backup, restoring
-from strongroom.cluster.protocol.api.admin import Restored, Step, UnlockRequest
+from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.api.admin import RenewRequest, Restored, Step, UnlockRequest
 from strongroom.cluster.protocol.errors import (
     AlreadyExists,
     ClusterError,
@@ -36,6 +40,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.members import NodeRecord
 from tests.harness.host.killed import kill_before_write
+from tests.harness.polling import poll_until
 from tests.harness.servers.etcd_cluster import require_etcd
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
@@ -181,6 +186,73 @@ async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
                 step async for step in manager.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
             ]
         assert read_values(manager)["db"] == b"first"
+
+
+@asynccontextmanager
+async def abandon_restore(
+    manager: Lifecycle, monkeypatch: pytest.MonkeyPatch, failure: Exception | None = None
+) -> AsyncIterator[None]:
+    """Disconnect from a restore while it writes the seal file, which waits for the block's end."""
+    reached, released = threading.Event(), threading.Event()
+    create = restoring.create_seal_file
+
+    def create_slowly(*arguments: Any) -> object:
+        reached.set()
+        released.wait(TIMEOUT_S)
+        if failure is not None:
+            raise failure
+        return create(*arguments)
+
+    monkeypatch.setattr(restoring, "create_seal_file", create_slowly)
+    await upload_backup(manager)
+    command = asyncio.create_task(restore(manager, build_request()))
+    await asyncio.to_thread(reached.wait, TIMEOUT_S)
+    command.cancel()
+    await asyncio.wait([command])
+    try:
+        yield
+    finally:
+        released.set()
+
+
+async def test_restore_finishes_without_its_command_and_status_names_the_next_step(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with run_manager(config) as manager:
+        async with abandon_restore(manager, monkeypatch):
+            assert (await manager.status())["state"] == "recovering"
+            with pytest.raises(Conflict, match="is running"):
+                await upload_backup(manager)
+        await poll_until(lambda: manager.state is State.SERVING)
+        assert read_values(manager)["db"] == b"first"
+        assert "`strongroom operator renew root " in (await manager.status())["step"]
+        await manager.renew_operator(RenewRequest(name="root", csr=make_csr(new_key())))
+        assert (await manager.status())["step"] == ""
+
+
+async def test_restore_that_fails_without_its_command_says_why_and_can_be_repeated(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with run_manager(config) as manager:
+        async with abandon_restore(manager, monkeypatch, OSError(errno.EIO, "bad sector")):
+            pass
+        await poll_until(lambda: manager.state is State.EMPTY)
+        assert "bad sector" in (await manager.status())["step"]
+        monkeypatch.undo()
+        await upload_backup(manager)
+        await restore(manager, build_request())
+        assert (await manager.status())["step"] == ""
+
+
+async def test_manager_that_stops_while_the_seal_file_is_written_retains_the_restored_store(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with run_manager(config) as manager:
+        async with abandon_restore(manager, monkeypatch):
+            stopping = asyncio.create_task(manager.stop())
+            await asyncio.wait([stopping], timeout=0.2)
+        await stopping
+    assert await restart_and_verify(config) is State.LOCKED
 
 
 def restore_until_killed(config: Config, write: int) -> bool:

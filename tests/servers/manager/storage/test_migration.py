@@ -10,18 +10,28 @@ import msgspec
 import pytest
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.sqlite_file import tombstone_of
+from strongroom.cluster.manager import lifecycle
 from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.storage.engine_start import (
     MEMBER_DIR,
     SQLITE_FILE,
+    StartedEngine,
     engine_kind,
     has_member_log,
 )
 from strongroom.cluster.manager.storage.migration import IMPORT_MARK, Tombstone, clean_up_migration
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import MigrateRequest, UnlockRequest
-from strongroom.cluster.protocol.errors import Conflict, IntegrityError, Unavailable, WrongEngine
+from strongroom.cluster.protocol.errors import (
+    Conflict,
+    IntegrityError,
+    NoQuorum,
+    OutcomeUnknown,
+    Unavailable,
+    WrongEngine,
+)
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.migrating import (
     TIMEOUT_S,
@@ -93,6 +103,39 @@ async def test_migration_interrupted_at_any_step_leaves_one_complete_store(confi
         await unlock_manager(manager, key)
         assert read_engine_and_value(manager) == ("etcd", b"kept")
         assert not (config.engine_dir / IMPORT_MARK).exists()
+
+
+async def test_manager_waits_for_an_etcd_that_dies_just_after_the_switch(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check = lifecycle.check_migrated_to
+
+    async def check_after_death(config: Config, started: StartedEngine) -> None:
+        etcd = started.member._child
+        etcd.kill()
+        await etcd.wait()
+        await check(config, started)
+
+    async with init_on_sqlite(config) as (manager, _):
+        monkeypatch.setattr(lifecycle, "check_migrated_to", check_after_death)
+        await migrate(manager)
+        assert read_engine_and_value(manager) == ("etcd", b"kept")
+
+
+@pytest.mark.parametrize("failure", [NoQuorum, OutcomeUnknown])
+async def test_migration_whose_etcd_stops_responding_can_be_repeated_as_advised(
+    config: Config, monkeypatch: pytest.MonkeyPatch, failure: type[Unavailable]
+) -> None:
+    async def fail(*_arguments: object) -> None:
+        raise failure
+
+    async with init_on_sqlite(config) as (manager, _):
+        with monkeypatch.context() as patches:
+            patches.setattr(EtcdEngine, "transact", fail)
+            with pytest.raises(Unavailable, match="run the same command again"):
+                await migrate(manager)
+        await migrate(manager)
+        assert read_engine_and_value(manager) == ("etcd", b"kept")
 
 
 async def _abort_migration(manager: Lifecycle) -> None:
