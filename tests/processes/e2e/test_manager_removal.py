@@ -99,3 +99,20 @@ def test_cluster_keeps_accepting_writes_when_a_dead_manager_or_the_leader_is_rem
         leader.start()
         last = leader.admin_steps("/admin/unlock", {"unlock_key": cluster.unlock_key})[-1]
         assert "was removed from the cluster" in last["error"]["message"], last
+
+
+def test_manager_that_removes_itself_through_its_admin_socket_reports_the_removal() -> None:
+    with running_cluster(managers=3, engine="etcd") as cluster:
+        shell = CommandLine(cluster.base / "shell")
+        follower = next(manager for manager in cluster.managers if manager is not cluster.leader())
+        socket = ("--admin-socket", str(follower.admin_socket))
+        assert shell.ok(*REMOVE, follower.name, *socket) == f"manager {follower.name} removed\n"
+        wait_until(lambda: not follower.running, "the removed manager ends by itself")
+
+        leader = cluster.leader()
+        managers = cluster.ok("GET", "/v1/managers")["managers"]
+        (own_id,) = [manager["id"] for manager in managers if manager["name"] == leader.name]
+        removed = shell.json(*REMOVE, own_id, "--admin-socket", str(leader.admin_socket))
+        assert removed["state"] == "removed"
+        wait_until(lambda: not leader.running, "the removed leader ends by itself")
+        wait_until(lambda: len(_fetch_manager_states(cluster)) == 1, "one manager is left")
