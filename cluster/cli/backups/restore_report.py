@@ -96,7 +96,7 @@ def advise_on_old_passwords(names: Sequence[str]) -> None:
     if names:
         warn(
             "if a hook changed a password after the backup, logins with the restored one fail. "
-            "Install the hooks, and admit, replace or remove each node. If you remove all, end the "
+            "Admit, replace or remove each node. If you remove all, end the "
             "pause with `strongroom backup lost --resume`. Then run:"
         )
     for name in names:
@@ -141,8 +141,8 @@ def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
     comment = "no old unlock key or recovery key opens new backups"
     commands.show(["backup", "key", "create"], comment)
     warn(
-        "the root CA and all keys are new, but the old keys still decrypt the old values: change "
-        "the credentials of your hooks, and rotate every secret (`strongroom secret ls` lists "
-        "them). Each node trusts the old keys until `strongroom-agent trust` has run on it; see "
-        "docs/how-to/disasters.md#restore-after-a-theft"
+        "the root CA and all keys are new, but the old keys still decrypt the old values: give "
+        "each hook new credentials with `sudo strongroom hook add FILE`, and rotate every secret "
+        "(`strongroom secret ls` lists them). Each node trusts the old keys until "
+        "`strongroom-agent trust` has run on it; see docs/how-to/disasters.md#restore-after-a-theft"
     )

@@ -62,7 +62,10 @@ ELSEWHERE: Final = {
     **{(place, ""): "tests/processes/e2e/test_pages_in_dev.py" for place in GUIDE_IN_DEV},
     ("automate", ""): "tests/processes/e2e/test_automate.py",
     ("swarm", ""): "tests/processes/e2e/test_pages_in_dev.py",
-    ("hooks#try-it-with-redis", ""): "tests/processes/e2e/test_pages_in_dev.py",
+    **{
+        (f"hooks#{place}", ""): "tests/processes/e2e/test_pages_in_dev.py"
+        for place in ("try-it-with-redis", "postgresql", "mariadb", "redis")
+    },
     ("imports#import", ""): "tests/processes/e2e/test_command_line.py",
     ("teams#give-a-team-access", ""): "tests/processes/e2e/test_command_line.py",
     ("teams#set-quotas-with-projects", ""): "tests/processes/e2e/test_command_line.py",

@@ -1,7 +1,9 @@
 """Type the user guide's commands and the Redis hook example into a `strongroom dev` terminal."""
 
 import re
+import subprocess
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,14 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import GUIDE_IN_DEV, PAGES
 from tests.harness.documentation.pages import read_section
 from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.database import (
+    mariadb_admits,
+    query_redis,
+    redis_admits,
+    run_mariadb,
+    run_redis,
+)
+from tests.harness.servers.postgresql import run_postgresql
 
 PROMPT = "(strongroom dev) $ "
 
@@ -30,9 +40,12 @@ def parse_steps(page):
             yield (step.rstrip(), "") if command.endswith("<<'END'") else (command, quoted)
 
 
-def type_command(terminal, command):
+def type_command(terminal, command, password_prompts=()):
     """Type `command` into the terminal's shell; return its output and whether it exited with 0."""
     terminal.type(f"{command}\n")
+    for prompt in password_prompts:
+        terminal.read_until(prompt)
+        terminal.type("Sésame, of the hook\n")
     output = terminal.read_until(PROMPT).partition("\n")[2]
     terminal.type("echo $?\n")
     return output, terminal.read_until(PROMPT).endswith("\n0\n")
@@ -46,7 +59,9 @@ def follow_step(terminal, command, quoted):
     if command.startswith("tail "):
         wait_until(lambda: type_command(terminal, command)[0] == quoted, quoted, TIMEOUT_S)
         return
-    output, has_succeeded = type_command(terminal, command)
+    prompts = re.match(r"(?:.*(?:[Pp]assword|again).*:\n)*", quoted)[0]
+    output, has_succeeded = type_command(terminal, command, prompts.splitlines())
+    quoted = quoted.removeprefix(prompts)
     assert has_succeeded, (command, output)
     assert mask_times(quoted).rstrip() in mask_times(output), command
 
@@ -107,3 +122,61 @@ def test_documented_redis_example_can_log_in_before_and_after_a_password_rotatio
         follow_step(terminal, entries + advice, "shop-b created\n")
         follow_step(terminal, *clean_up)  # only now, because the import restarts app.sh
         leave_dev(user, terminal, end)
+
+
+@contextmanager
+def on_postgresql(_home):
+    """Yield the port, the line that logs the client in, the service's file, and a login with it."""
+    with run_postgresql() as server:
+        server.query("CREATE ROLE web LOGIN PASSWORD 'first'")
+        server.query("CREATE DATABASE app OWNER web")
+        server.query("ALTER ROLE admin PASSWORD 'root'")
+        server.set_hba("host all +web,strongroom,admin 127.0.0.1/32 scram-sha-256")
+
+        def admits(url):
+            argv = [server.programs / "psql", "-XAtw", url, "-c", "SELECT current_user"]
+            return subprocess.run(argv, capture_output=True, check=False).stdout == b"web\n"
+
+        login = f"PGHOST=127.0.0.1 PGPORT={server.port} PGUSER=admin PGPASSWORD=root PGDATABASE=app"
+        yield server.port, f"export {login}", "db-url", admits
+
+
+@contextmanager
+def on_mariadb(home):
+    (port,) = find_free_ports(1)
+    with run_mariadb(port=port) as base:
+        create = "DROP USER IF EXISTS ''@localhost; CREATE USER web IDENTIFIED BY 'first'"
+        assert mariadb_admits(base, "root", "", create)
+        (home / ".my.cnf").write_text(f"[client]\nuser=root\nsocket={base}/socket\n")
+        yield port, "true", "db-password", lambda value: mariadb_admits(base, "web", value)
+
+
+@contextmanager
+def on_redis(_home):
+    (port,) = find_free_ports(1)
+    with run_redis(
+        "maxclients 100", arguments=["--bind", "127.0.0.1", "--port", str(port)]
+    ) as base:
+        query_redis(base, "ACL", "SETUSER", "web", "on", ">first")
+        login = f"alias redis-cli='redis-cli -p {port}'"
+        yield port, login, "db-password", lambda value: redis_admits(base, "web", value)
+
+
+@pytest.mark.parametrize("on", [on_postgresql, on_mariadb, on_redis], ids=lambda on: on.__name__)
+def test_recipe_for_each_database_ends_with_a_login_that_rotates(tmp_path, on):
+    with new_user(tmp_path) as user, on(user.home) as (port, log_in_client, file, admits):
+        page = read_section(PAGES, f"hooks#{on.__name__.removeprefix('on_')}")
+        terminal = open_dev(user, WITHOUT_ROOT)
+        follow_step(terminal, log_in_client, "")
+        for command, quoted in parse_steps(re.sub(r"(?<=127.0.0.1:)\d+", str(port), page)):
+            follow_step(terminal, command, quoted)
+
+        def read_file():
+            return type_command(terminal, f"cat $STRONGROOM_DEV/secrets/web/{file}")[0].strip()
+
+        first = read_file()
+        assert admits(first)
+        follow_step(terminal, "strongroom secret rotate db-password --generate", "is revoked")
+        assert admits(read_file())
+        assert not admits(first)
+        leave_dev(user, terminal, "exit")

@@ -229,6 +229,17 @@ async def test_rollback_to_the_only_password_is_refused_while_its_revocation_wai
     await lab.versions.rollback(lab.context(), "db", Rollback())  # with a second password
 
 
+async def test_schedule_waits_for_a_missing_hook_if_that_might_lock_a_holder_out(rotating):
+    await lose_second_node(rotating)
+    rotating.party.kind = ""
+    rotating.control.clock.advance(EVERY_S + 1)
+    await rotating.carry_out(step_s=10)
+    assert rotating.party.actions() == []
+    rotating.party.kind = "redis"
+    await rotating.carry_out(step_s=10)
+    assert rotating.secret.primary.number == 2
+
+
 async def test_schedule_that_would_lock_a_holder_out_waits_and_is_reported(rotating, one_password):
     lab = rotating.control
     lab.clock.advance(EVERY_S + 1)
