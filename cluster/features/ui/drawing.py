@@ -43,7 +43,13 @@ That keeps most names on one line.
 MOSAIC_SHAPE: Final = 1.5
 """The width-to-height ratio of each grid of nodes in the diagram of a large cluster."""
 FEWEST_IN_ROW: Final = 6
-_AWAY: Final = {"down": "cut off", "evicted": "evicted", "unknown": "not connected yet"}
+_AWAY: Final = {
+    "down": "cut off",
+    "evicted": "evicted",
+    "removed": "removed",
+    "unresponsive": "unresponsive",
+    "unknown": "not connected yet",
+}
 
 
 class Manager(NamedTuple):
@@ -242,7 +248,8 @@ def _describe_absence(node: TopologyNode) -> str:
         return ""
     if since is None or state == "unknown":
         return _AWAY.get(state, state)
-    return f"{_AWAY.get(state, state)} {'at' if state == 'evicted' else 'since'} {since[11:16]}"
+    word = "at" if state in {"evicted", "removed"} else "since"
+    return f"{_AWAY.get(state, state)} {word} {since[11:16]}"
 
 
 def _height(rows: Sequence[Sequence[Node]], *, is_compact: bool) -> int:

@@ -202,6 +202,7 @@ class Pages:
         self._templates.tests["in_use"] = is_in_use
         self._templates.globals |= {
             "command": self._commands.command,
+            "bring_back": self._commands.bring_back,
             "named_in": self._commands.named_in,
             "offers": self.offers,
             "rights": rights,
@@ -246,9 +247,11 @@ class Pages:
             html = self._html(shown.template, values, client, shown)
             return Drawn(html, OK, bool(values.get("is_outage")), bool(values.get("is_refused")))
         except Exception as error:  # noqa: BLE001  # the top level of a page, as `main` of a command
-            return self._failure(error, client, shown)
+            return self._failure(error, client, shown, query)
 
-    def _failure(self, error: Exception, client: PageClient | None, shown: Shown) -> Drawn:
+    def _failure(
+        self, error: Exception, client: PageClient | None, shown: Shown, query: Query
+    ) -> Drawn:
         message, _ = explanation(error)
         if shown.without_cluster is not None:
             own = shown.without_cluster(message)
@@ -261,6 +264,8 @@ class Pages:
         # Without a client, nothing was sent, and a new login can repair the page.
         is_refused = client is not None and is_refusal(error)
         values = {"message": message, "denied": denied, "is_refused": is_refused}
+        if isinstance(error, errors.NotFound) and shown.path.endswith("s/{name}"):
+            values["missing"] = f"{shown.path.removesuffix('s/{name}')[1:]}/{query['name']}"
         html = self._html("failure.html", values, client, shown)
         return Drawn(html, status, is_refused=is_refused)
 

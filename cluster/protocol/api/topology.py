@@ -104,6 +104,8 @@ class SecretSpread(TypedDict):
 
     nodes: int
     services: int
+    name: NotRequired[str]
+    """The secret's name as it is stored. The request may have it in another case."""
 
 
 class Topology(TypedDict):

@@ -116,6 +116,36 @@ def test_web_ui_shows_its_live_indicator_only_while_automatic_updates_are_runnin
         assert tab.errors == []
 
 
+def test_error_page_gives_way_when_the_manager_returns(cluster, tmp_path) -> None:
+    with open_web_ui(cluster, tmp_path) as (tab, origin):
+        tab.wait_for(f"{LIVE} === 'live'")
+        cluster.managers[0].stop()
+        try:
+            tab.open(f"{origin}/audit")
+            tab.wait_for(f"location.pathname === '/audit' && {MAIN}.includes('no manager answers')")
+        finally:
+            cluster.managers[0].start()
+            cluster.unlock_all()
+        # Each update of this page would be a new entry.
+        tab.wait_for(f"!!document.querySelector('#entries tr') && {LIVE}.includes('reload')")
+        tab.open(origin)
+        tab.wait_for(f"{LIVE} === 'live'")
+
+
+def test_open_page_stops_its_updates_when_its_object_is_gone(cluster, tmp_path) -> None:
+    cluster.ok("POST", "/v1/teams", {"name": "brief"})
+    with open_web_ui(cluster, tmp_path) as (tab, origin):
+        tab.wait_for(f"{LIVE} === 'live'")
+        tab.open(f"{origin}/teams/brief")
+        tab.wait_for(f"location.pathname === '/teams/brief' && {LIVE} === 'live'")
+        cluster.ok("DELETE", "/v1/teams/brief")
+        tab.wait_for(f"{MAIN}.includes('If it was removed') && {LIVE}.includes('reload')")
+        tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        assert tab.evaluate("stream.readyState === EventSource.CLOSED")
+        tab.open(origin)
+        tab.wait_for(f"{LIVE} === 'live'")
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1024, "light"), (1366, "light")])
 def test_ui_pages_fit_the_screen_and_pass_accessibility_checks(

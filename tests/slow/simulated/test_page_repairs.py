@@ -25,10 +25,12 @@ FORMS = {f"/edit/{form.name}": form for form in (*secrets.FORMS, *services.FORMS
 def fail(prepare, monkeypatch):
     """Return a function that makes a change which crashes the program."""
 
-    def fail_change(change, check):
+    def fail_change(change, check, policy=""):
         trial = prepare(f"{change} crash {check}")
         for name, value in trial.shell.env.items():
             monkeypatch.setenv(name, value)
+        if policy:
+            trial.run_ok(f"service update web {policy}")
         assert trial.run(CHANGES[change]).code == 6
         time.sleep(2)  # the command hears of the pause before it is stored
         return trial
@@ -96,3 +98,23 @@ def test_paused_urgent_rotation_warns_of_the_leaked_password_and_offers_no_way_b
     assert warning in re.sub("</?code>", "`", page)
     assert "rollout rollback" not in page
     assert not find_repairs()
+
+
+@pytest.mark.parametrize("check", ["unchecked", "process"])
+@pytest.mark.parametrize("change", ["rotate", "hook"])
+def test_failed_rotation_under_an_update_policy_links_to_a_form_that_repairs_it(
+    fail, change, check
+):
+    trial = fail(change, check, "--update-parallelism 1 --update-monitor 5s")
+    (link,) = map(urlsplit, find_repairs())
+    trial.run_ok(" ".join(FORMS[link.path].words(Entries(dict(parse_qsl(link.query))))))
+    time.sleep(60)
+    assert trial.ask_program() == OLD
+    assert not find_repairs()
+
+
+@pytest.mark.parametrize("check", ["unchecked", "process"])
+@pytest.mark.parametrize("change", ["urgent", "urgent-hook"])
+def test_failed_urgent_rotation_links_to_the_form_for_a_new_value(fail, change, check):
+    fail(change, check)
+    assert 'href="/edit/rotate?secret=web-v' in draw("/")

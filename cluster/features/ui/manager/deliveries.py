@@ -74,7 +74,7 @@ class Deliveries:
         receipts = [view.scan_receipts("secret", secret["id"]) for secret in page.entries]
         view = receipt_limits.freeze_view(view)
         named = {r.node_name async for r in receipt_limits.paced(chain(*receipts))}
-        found = sorted(name for name in named if node in name)
+        found = sorted(name for name in named if node.lower() in name.lower())
         names = [name for name in found if name > nodes_after][:NODES]
         shown = [
             await rank_receipts(r for r in of_secret if r.node_name in names)

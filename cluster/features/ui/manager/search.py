@@ -221,7 +221,7 @@ def _nodes(view: View, principal: policy.Principal) -> _Searched[NodeRecord]:
     fine = {
         status.id
         for status in statuses.values()
-        if status.state is NodeState.READY and not status.rival
+        if status.shown_state == NodeState.READY and not status.rival
     }
 
     def changed_at(node: NodeRecord) -> float:

@@ -14,7 +14,7 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
-from strongroom.cluster.control.rules.delivery.receipts import EVICTED, node_state
+from strongroom.cluster.control.rules.delivery.receipts import node_state
 from strongroom.cluster.control.rules.placement.shortages import short_of_tasks
 from strongroom.cluster.control.rules.secrets.references import holding_services
 from strongroom.cluster.control.rules.services import verdicts
@@ -122,7 +122,7 @@ def topology(
     if waiting := sorted(service.name for service in short):
         result["waiting"], result["waiting_found"] = waiting[:NAMED], len(waiting)
     if secret:
-        result["chosen"] = None if chosen is None else _spread_of(held)
+        result["chosen"] = None if found is None else _spread_of(found.record.name, held)
     return result
 
 
@@ -144,10 +144,11 @@ def _list_held(view: View, secret_id: SecretId) -> list[ReceiptRecord]:
     ]
 
 
-def _spread_of(held: list[ReceiptRecord]) -> SecretSpread:
+def _spread_of(name: str, held: list[ReceiptRecord]) -> SecretSpread:
     return {
         "nodes": len({receipt.node_id for receipt in held}),
         "services": len({receipt.service_id for receipt in held}),
+        "name": name,
     }
 
 
@@ -163,12 +164,12 @@ def _node(
     view: View, node: NodeRecord, most: int, chosen: SecretId | None, of_chosen: list[ReceiptRecord]
 ) -> TopologyNode:
     node_id = NodeId(node.id)
-    state = node_state(view, node_id)
+    state, is_gone = node_state(view, node_id), node.revoked_at is not None
     status = view.node_statuses.get(node_id)
-    names = _service_names(view, node_id, evicted=state == EVICTED)
+    names = _service_names(view, node_id, evicted=is_gone)
     errors = {
         service_id: verdicts.judge_task(view, found.record).failure
-        for service_id in (names if state != EVICTED else ())
+        for service_id in (() if is_gone else names)
         if (found := view.tasks.get_intact(task_id(service_id, node_id))) is not None
     }
     holders = {receipt.service_id for receipt in of_chosen if receipt.node_id == node_id}
@@ -177,8 +178,8 @@ def _node(
     for service, service_id in zip(services, ordered, strict=False):
         if error := errors.get(service_id):
             service["error"] = error
-    since = node.revoked_at if state == EVICTED else status.record.since if status else None
-    connected = status is not None and state == NodeState.READY
+    since = node.revoked_at if is_gone else status.record.since if status else None
+    connected = status is not None and not is_gone and status.record.state is NodeState.READY
     return {
         "name": node.name,
         "state": state,

@@ -3,7 +3,12 @@
 from collections.abc import Mapping
 from typing import Final
 
-from strongroom.cluster.client.audit_entries import describe_changes, fold_routine, with_names
+from strongroom.cluster.client.audit_entries import (
+    describe_changes,
+    describe_name_reuse,
+    fold_routine,
+    with_names,
+)
 from strongroom.cluster.client.manager_names import ManagerNames
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
@@ -27,7 +32,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
     This page has no live updates, because every read of the audit log adds an entry to the log.
     """
     query = {name: to_search_term(name, text) for name, text in query.items()}
-    is_trimmed = False
+    is_trimmed, reused_at = False, None
     wanted = [(name, query[name]) for name in FILTERS if query.get(name)]
     if query.get("refused"):
         wanted.append(("refused", "true"))
@@ -51,6 +56,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
             break
         entries += response["entries"]
         cursor, is_trimmed = response.get("next"), bool(response.get("checkpoint"))
+        reused_at = response.get("name_reused_at") or reused_at
         if entries or cursor is None:
             break
     flags = [word for name, value in wanted for word in _flag(name, value)]
@@ -61,6 +67,7 @@ def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> d
         "cursor": query.get("cursor", ""),
         "next": cursor,
         "is_trimmed": is_trimmed,
+        "name_reuse": reused_at and describe_name_reuse(reused_at),
         "line": commands.command("audit", "query", *flags),
     }
 

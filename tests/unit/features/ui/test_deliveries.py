@@ -183,6 +183,30 @@ def test_page_of_a_removed_secret_still_shows_its_deliveries(page: Browser, mana
     assert "/nodes/n1" in response.text
 
 
+def test_earlier_secret_of_the_same_name_has_its_own_page(page, manager):
+    old = {**HISTORY[0], "secret_id": "o" * 26, "version_state": "removed"}
+    link = f'href="/secrets/{old["secret_id"]}"'
+    manager.on(
+        "GET /v1/nodes/n1/exposure", (200, {"name": "n1", "receipts": [old], "eviction": []})
+    )
+    manager.on("GET /v1/secrets/db/where", (200, {"receipts": [], "same_name": [old["secret_id"]]}))
+    assert link in page.get("/nodes/n1").text
+    assert link in page.get("/secrets/db").text
+    manager.on(
+        f"GET /v1/secrets/{old['secret_id']}/where", (200, {"name": "db", "receipts": [old]})
+    )
+    text = page.get(f"/secrets/{old['secret_id']}").text
+    assert "<title>Secret db" in text
+    assert "was removed" in text
+    assert f"strongroom secret where {old['secret_id']}<" in text
+
+
+@pytest.mark.parametrize("path", ["/deliveries", "/secrets/db"])
+def test_blanks_around_a_nodes_name_are_ignored(page, manager, path):
+    page.get(f"{path}?node=+n1+")
+    assert "node=n1&" in manager.requests[0].path
+
+
 def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manager: Canned) -> None:
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text

@@ -1,6 +1,7 @@
 """Tests the web UI's live diagram of the cluster's managers, nodes and deliveries."""
 
 import re
+from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
 
@@ -119,7 +120,7 @@ def test_diagram_shows_the_states_of_managers_nodes_and_deliveries(page: Browser
     for words in ("n2 cut off since 03:00", "m2 down or locked", "m0 leader", "db sending v2"):
         assert words in strip_tags(html)
     assert "Majority lost" not in html
-    assert "<code data-copy>strongroom unlock</code>" in html
+    assert "<code data-copy>sudo strongroom unlock</code>" in html
     assert f'data-at="{format_hour(2)}" data-label="db v2" data-from="m1"' in html
 
 
@@ -151,6 +152,25 @@ def test_ui_keeps_showing_the_last_cluster_diagram_while_no_manager_is_available
     for words in ("Majority lost", "as they were at", "m0 waits for others", "m1 down or", "db"):
         assert words in text
     assert "via m1" not in text
+
+
+def test_dead_manager_stays_down_when_the_majority_returns(page, manager, monkeypatch):
+    """The new leader renews its lease too, so the managers list it as ready for some seconds."""
+    monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
+    managers = [{**build_manager(name), "api_address": manager.endpoint} for name in ("m0", "m1")]
+    manager.on("GET /v1/managers", (200, {"managers": [*managers, build_manager("m2")]}))
+    manager.on("GET /v1/topology", (503, {"code": "no_quorum", "message": "no majority"}))
+    page.get("/picture")
+    manager.on("GET /v1/topology", (200, {"found": 2, "nodes": NODES}))
+    assert "m2 down or locked" in strip_tags(page.get("/picture").text)
+    monkeypatch.setattr("strongroom.cluster.features.ui.picture.AFTER_OUTAGE", timedelta())
+    assert "m2 down or locked" not in strip_tags(page.get("/picture").text)
+
+
+def test_diagram_highlights_a_secret_whose_name_is_typed_in_another_case(page, manager):
+    chosen = {"nodes": 1, "services": 1, "name": "db"}
+    manager.on("GET /v1/topology", (200, {"found": 2, "nodes": NODES, "chosen": chosen}))
+    assert page.get("/picture?secret=+DB").text == page.get("/picture?secret=db").text
 
 
 def test_diagram_shows_configured_manager_addresses_when_no_manager_is_available(

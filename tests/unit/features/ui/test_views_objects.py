@@ -1,12 +1,14 @@
 """Secrets, services, configs, teams and operators on the pages of `strongroom ui`."""
 
 import re
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
+from strongroom.cluster.features.ui.views.secrets import problem_of
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import enter_dev
 from tests.unit.features.ui.browser import Browser
@@ -38,6 +40,39 @@ def test_generate_flag_is_not_suggested_for_manually_set_secret(page: Browser, m
 def test_rollback_is_suggested_only_if_the_manager_recommends_one(page: Browser, manager: Canned):
     found = list_suggestions(page, manager, recommends=False, schedule=SCHEDULE)
     assert found == ["where db", "rotation db", "rotate db --generate"]
+
+
+@pytest.mark.parametrize(
+    ("older", "primary", "badge"),
+    [
+        ({"exposed_at": format_hour(5)}, {}, "must be retired"),
+        ({}, {"exposed_at": format_hour(5)}, "must be rotated"),
+        ({"exposed_at": format_hour(5)}, {"leaked": True}, "must be rotated"),
+    ],
+)
+def test_badge_of_an_exposed_secret_follows_its_versions_and_not_the_wording(older, primary, badge):
+    versions = [SECRET["versions"][0] | older, SECRET["versions"][1] | primary]
+    secret = {**SECRET, "versions": versions, "must_rotate": "any words"}
+    assert problem_of(secret, datetime.now(UTC)) == (badge, "bad")
+
+
+def test_service_page_lists_only_its_own_rollouts(page, manager):
+    spec = {"labels": {}, "references": []}
+    service = {"name": "shop", "spec": spec, "tasks_running": 0, "tasks_desired": 0}
+    changes = {"own": ("service", "shop"), "a": ("service", "shop2"), "b": ("rotate", "shop")}
+    rollouts = [
+        {"id": key, "what": what, "name": name, "state": "finished"}
+        for key, (what, name) in changes.items()
+    ]
+    manager.on("GET /v1/services/shop", (200, service))
+    manager.on("GET /v1/services/shop/tasks", (200, {"tasks": []}))
+    manager.on("GET /v1/rollouts", (200, {"rollouts": rollouts}))
+    assert re.findall('href="/rollouts[/?](.*?)"', page.get("/services/shop").text) == ["own"]
+
+
+def test_page_of_a_removed_operator_links_to_their_history(page, manager):
+    manager.on("GET /v1/operators", (200, {"operators": []}))
+    assert 'href="/audit?resource=operator%2Fada"' in page.get("/operators/ada").text
 
 
 @pytest.mark.parametrize(("reason", "tone"), [("not run", "warn"), ("node down", "bad")])

@@ -158,6 +158,12 @@ def test_audit_page_passes_filters_to_manager_and_shows_entries(page: Browser, m
     assert f"strongroom audit query --request-id {'q' * 26} --refused" in text
 
 
+def test_history_of_a_secret_says_that_an_earlier_one_had_its_name(page, manager):
+    manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": None, "name_reused_at": TIME}))
+    assert "an earlier secret had this name" in page.get("/audit?resource=+secret/db+").text
+    assert manager.get_only_request().path.endswith("&resource=secret%2Fdb")
+
+
 def test_audit_page_shows_the_node_and_secrets_of_each_delivery(page: Browser, manager: Canned):
     objects = [
         {"resource": "secret/db", "id": "a" * 26, "version": 2},

@@ -3,9 +3,10 @@
 import pytest
 
 from strongroom.cluster.features.ui.manager import topology
+from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import DEPLOYER
+from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.operations.deliveries import deliver, lab
 from tests.unit.dispatcher.lab import DispatchLab
 from tests.unit.features.ui.manager.views import read_topology
@@ -105,15 +106,20 @@ async def test_topology_always_includes_failing_services_and_the_selected_secret
     await lab.run_rounds(lab.duty())
     await lab.report_mounted("zoo", node_id, {}, error="no space")
     for name in ("db", "key"):
-        diagram = read_topology(lab, services=2, secret=name)
+        diagram = read_topology(lab, services=2, secret=name.upper())
         failing, holder = diagram["nodes"][0]["services"]
         assert failing["name"] == "zoo"
         assert failing["error"] == "no space"
         assert [entry["name"] for entry in holder["secrets"]] == [name]
-        assert diagram["chosen"] == {"nodes": 1, "services": 1}
+        assert diagram["chosen"] == {"nodes": 1, "services": 1, "name": name}
         assert diagram["waiting"] == ["nowhere"]
     assert read_topology(lab, secret="other")["chosen"] is None
     monkeypatch.setattr(topology, "DETAILED", 0)
     diagram = read_topology(lab, secret="key")
     assert diagram["failing"] == [{"service": "zoo", "node": "node-of-red", "error": "no space"}]
     assert diagram["change"] == {"secret": "key", "version": 1, "wanted": 1, "reached": 1}
+
+
+async def test_deliveries_find_a_node_whatever_the_case(lab: DispatchLab) -> None:
+    await deliver(lab, await lab.deploy_service("db"))
+    assert (await Deliveries(lab.requests).matrix(ADMIN, node="RED"))["nodes"] == ["node-of-red"]
