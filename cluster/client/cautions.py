@@ -11,6 +11,7 @@ from strongroom.cluster.protocol import read_once
 from strongroom.cluster.protocol.api import secrets
 from strongroom.cluster.protocol.api.exposure import EvictionReport, NodeExposure, Receipt
 from strongroom.cluster.protocol.api.hooks import LoginGap
+from strongroom.cluster.protocol.api.labels import ReadOnceWarning
 from strongroom.cluster.protocol.api.rotations import RotationStarted, ScheduleChanged
 from strongroom.cluster.protocol.ids import FORMER_MANAGER
 from strongroom.cluster.protocol.plurals import counted
@@ -58,9 +59,15 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
     For example, a database reads its password only when the database is created. It still expects
     the old password after the rotation.
     """
-    name = response.get("name")
+    replaces_leaked = bool(response.get("replaces_leaked"))
+    return _describe_read_once(response["name"], response, replaces_leaked=replaces_leaked)
+
+
+def _describe_read_once(
+    name: str, response: ReadOnceWarning, *, replaces_leaked: bool
+) -> Iterator[str]:
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
-    if response.get("replaces_leaked"):  # a plain rollback is refused
+    if replaces_leaked:  # a plain rollback is refused
         undo = "see docs/how-to/rotate.md#after-a-leak"
     if response.get("read_once") == read_once.PASSWORD:
         yield (
@@ -77,6 +84,24 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
         yield (
             f"stored data may depend on the old value of {name}, and be unreadable after the next "
             f"restart: unless you are following the application's own procedure, {undo}"
+        )
+
+
+def of_next_rotation(secret: secrets.Secret) -> Iterator[str]:
+    """Yield beforehand what `of_read_once` would warn of after a rotation of `secret`."""
+    hook = schedule["hook"] if (schedule := secret.get("schedule")) else ""
+    expected: ReadOnceWarning = {"revokes_old_value": bool(hook)}
+    read_once.add_read_once_warning(expected, secret["labels"], hook, secret.get("keep", 0))
+    return _describe_read_once(secret["name"], expected, replaces_leaked=False)
+
+
+def of_suspended_schedule(secret: secrets.Secret) -> Iterator[str]:
+    """Warn if a secret's schedule no longer runs, because the secret is labelled as a key."""
+    schedule = secret.get("schedule")
+    if schedule and schedule["every_s"] and not schedule["next_at"]:
+        yield (
+            f"the schedule of key {secret['name']} is suspended; remove it with `strongroom secret "
+            f"update {secret['name']} --no-rotate-every`"
         )
 
 

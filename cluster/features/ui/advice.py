@@ -15,35 +15,13 @@ from markupsafe import Markup
 
 from strongroom.cluster.features.ui.commands import Commands
 
-_ADVICE: Final = {
-    r"there is already a secret named": (
-        "choose another name, or open that secret in `strongroom secret ls` and rotate it"
-    ),
-    r"the service name \S+ is taken": "choose another name, or see `strongroom service ls`",
-    r"secret \S+ is in use [^;]*only for a rollback": 'tick "Give up their rollback"',
-    r"secret \S+ has no stored generator": "choose the kind of value",
-    r"there is no secret \S+ you may use": (
-        "check its name in `strongroom secret ls`; a member's team also needs the level `use`"
-    ),
-    r"config \S+ inserts secrets or configs": (
-        "to detach such a secret, first remove that config with "
-        "`strongroom service update SERVICE --config-rm CONFIG`"
-    ),
-    r"a caller of role": "ask an admin",
-    r"it is unknown whether the change": "check the object's page before you send the form again",
-}
-"""The advice that replaces a message's own, by the start of its first clause, which is stable."""
-_NOTES: Final = r"( \((?:request |an earlier attempt ).*\))?"
-"""Matches what the client appends to an error, such as the request's id."""
-
-_PHRASES: Final = {
+_FLAGS: Final = {
     r"--label ([^\s`]+)(?!.*`)": r"the label `\1`",
-    r"use --generate password, and a config with --template": "choose Password, and use a template",
     r"`--secret (source=\S+)`": r"`strongroom service update SERVICE --secret-add \1`",
-    r"add --raw": 'tick "Store every byte"',
-    r", as `printf %s` does|, as when `echo` prints an unset variable": "",
-    r"repeat this command": "send the form again",
+    r"add --raw\b": 'tick "Store every byte"',
+    r"--keep-services\b": 'the box "Let the services keep it"',
 }
+"""What stands for a flag in a form."""
 
 _NAME: Final = r"(\w[\w.-]*)"
 _PAGES: Final = (
@@ -66,6 +44,11 @@ _PAGES: Final = (
     ),
     (f"service rollback {_NAME}", r"/edit/roll-back-service?service=\1", "the form Roll back"),
     (f"service update {_NAME} --secret-rm {_NAME}", r"/edit/detach?service=\1", r"Detach on \1"),
+    (
+        rf"service update SERVICE --secret-add source={_NAME},mode=(\d+)",
+        r"/edit/attach?secret=\1",
+        r"the mode \2 in the form Attach",
+    ),
 )
 """The commands that a page replaces, each with the page's path and the link's text."""
 _COMMAND: Final = re.compile(r"(run )?`((?:sudo )?strongroom[ -][^`]+)`")
@@ -73,10 +56,8 @@ _COMMAND: Final = re.compile(r"(run )?`((?:sudo )?strongroom[ -][^`]+)`")
 
 def advise(commands: Commands, message: str) -> Markup:
     """Return an error or a warning as HTML, with advice that fits a browser."""
-    for start, advice in _ADVICE.items():
-        message = re.sub(f"^({start}[^;]*); .*?{_NOTES}$", rf"\1; {advice}\2", message)
-    for phrase, replacement in _PHRASES.items():
-        message = re.sub(phrase, replacement, message)
+    for flag, replacement in _FLAGS.items():
+        message = re.sub(flag, replacement, message)
     html, end = Markup(), 0
     for found in _COMMAND.finditer(message):
         html += commands.explained(message[end : found.start()])

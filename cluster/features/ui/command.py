@@ -23,8 +23,8 @@ def add_commands(parser: Parser) -> None:
     )
     parser.add_switch(
         "--edit",
-        help="add forms that create, attach, rotate and roll back secrets, create services, and "
-        "evict nodes, with your role's permissions",
+        help="add forms that create, attach, rotate and roll back secrets, create and edit "
+        "services, and evict nodes, with your role's permissions",
     )
     parser.add_argument(
         "--port",

@@ -16,6 +16,8 @@ from websockets.sync.client import ClientConnection, connect
 
 from tests.harness.clusters.running import TIMEOUT_S, wait_until
 
+_KEY_CODES = {"Backspace": 8, "Tab": 9, "Enter": 13, " ": 32, "ArrowRight": 39, "ArrowDown": 40}
+
 
 class Tab:
     """A browser tab that records every requested URL and every console error."""
@@ -50,6 +52,13 @@ class Tab:
         field = f"document.querySelector({selector!r})"
         self.evaluate(f"{field}.focus(); {field}.select()")
         self._call("Input.insertText", text=text)
+
+    def press(self, key: str) -> None:
+        """Press and release a key: a character, or one of `_KEY_CODES`."""
+        text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
+        event = {"key": key, "windowsVirtualKeyCode": _KEY_CODES.get(key, 0)}
+        self._call("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+        self._call("Input.dispatchKeyEvent", type="keyUp", **event)
 
     def choose_file(self, selector: str, file: Path) -> None:
         """Select `file` in the file upload field that matches `selector`."""

@@ -11,6 +11,14 @@ from tests.harness.browser.chromium import Tab
 
 BOUNDARY = "----WebKitFormBoundary7MA4YWxkTrZu0gW"
 MULTIPART = f"multipart/form-data; boundary={BOUNDARY}"
+_MOST_STOPS = 120
+_FOCUSED = """(() => {
+    const item = document.activeElement, label = item.labels?.[0];
+    const text = (label?.querySelector('input + span') ?? label)?.firstChild.textContent;
+    const isMarked = [item, label].some((x) => x && getComputedStyle(x).outlineStyle !== 'none');
+    const name = item.ariaLabel ?? text ?? item.textContent;
+    return [name.trim(), isMarked || item === document.body];
+})()"""
 
 
 def encode_multipart(fields: Mapping[str, str | bytes]) -> bytes:
@@ -73,6 +81,40 @@ class BrowserUser:
 
     def _navigate(self, action: str) -> None:
         assert self.tab.evaluate(f"window.left = true; {action}; true"), (action, self.text())
+        self.tab.wait_for("!window.left && document.readyState === 'complete'")
+
+
+@dataclass
+class KeyboardUser:
+    """A user who has no mouse. Scripts only read the page; every action is a key."""
+
+    tab: Tab
+
+    def tab_to(self, name: str) -> None:
+        """Press Tab until the link, button or field called `name` has the focus.
+
+        Each element on the way must show that it has the focus.
+        """
+        for _ in range(_MOST_STOPS):
+            self.tab.press("Tab")
+            found, is_marked = self.tab.evaluate(_FOCUSED)
+            assert is_marked, f"{found!r} has the focus, but does not show it"
+            if found == name:
+                return
+        raise AssertionError(f"Tab does not reach {name!r}")
+
+    def type(self, name: str, text: str) -> None:
+        """Go to the field with the label `name`, and type `text`."""
+        self.tab_to(name)
+        for character in text:
+            self.tab.press(character)
+
+    def follow(self, name: str = "") -> None:
+        """Press Enter on the link or button `name`, or where the focus is; wait for the page."""
+        if name:
+            self.tab_to(name)
+        self.tab.evaluate("window.left = true")
+        self.tab.press("Enter")
         self.tab.wait_for("!window.left && document.readyState === 'complete'")
 
 

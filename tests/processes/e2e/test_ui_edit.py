@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.cluster.features.ui.listing import ROWS
 from tests.harness.browser.chromium import chromium_tab
-from tests.harness.browser.web_forms import BrowserUser
+from tests.harness.browser.web_forms import BrowserUser, KeyboardUser
 from tests.harness.browser.web_page import serve_web_ui
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
@@ -265,15 +265,87 @@ def test_forms_work_without_javascript(cluster: RunningCluster, person: BrowserU
     assert cluster.agents[0].read("old", "plain") == b"by the command"
 
 
+def test_service_is_created_and_edited_with_the_keyboard_alone(cluster, person):
+    keys, (agent,) = KeyboardUser(person.tab), cluster.agents
+    person.open("/")
+    keys.follow("New secret")
+    keys.type("Name", "by-keys")
+    keys.type("Type or paste it", "typed")
+    keys.follow("Create secret")
+    keys.follow("New service with it")
+    keys.type("Name", "keyed")
+    keys.type("Constraints", "node.name==typo")
+    keys.follow("Create service")
+    keys.follow("Open the service")
+
+    keys.follow("Edit")
+    assert_usable(person)
+    keys.type("Replicas", "x")
+    keys.follow()
+    person.tab.wait_for("document.activeElement.name === 'replicas'")  # the field with the error
+    keys.tab_to("Some nodes")
+    person.tab.press("ArrowRight")
+    keys.tab_to("Constraints")
+    for key in ("ArrowDown", *["Backspace"] * len("typo"), *"n1"):
+        person.tab.press(key)
+    keys.type("Labels", "team=keys")
+    keys.follow("Save")
+    assert_file(cluster, "keyed", "by-keys", b"typed")
+    spec = cluster.ok("GET", "/v1/services/keyed")["spec"]
+    assert (spec["global"], spec["labels"]) == (True, {"team": "keys"})
+
+    keys.follow("Open the service")
+    keys.follow("Change the mode of by-keys")
+    assert_usable(person)
+    keys.type("Mode", "0400")
+    keys.follow()
+    file = agent.mount("keyed") / "by-keys"
+    wait_until(lambda: file.stat().st_mode & 0o777 == 0o400, "the file has its new mode")
+
+
+def test_secret_is_labelled_and_rotated_and_its_service_removed_with_the_keyboard_alone(
+    cluster, person
+):
+    cluster.create_secret("labelled", b"first")
+    cluster.create_service("last", 20007, "labelled")
+    keys = KeyboardUser(person.tab)
+    person.open("/services/last")
+    keys.follow("labelled")
+    keys.follow("Edit labels")
+    assert_usable(person)
+    keys.type("Labels", "env=test")
+    keys.follow("Save")
+    assert cluster.ok("GET", "/v1/secrets/labelled")["labels"] == {"env": "test"}
+    keys.follow("Open the secret")
+    keys.follow("Rotate")
+    keys.type("The present value has leaked", " ")
+    keys.type("Type or paste it", "second")
+    keys.follow("Rotate")
+    assert "--overlap 0s" in person.text("#same")
+    assert_file(cluster, "last", "labelled", b"second")
+
+    keys.follow("Services")
+    keys.follow("last")
+    keys.follow("Remove\u2026")
+    keys.type("Name of the service", "last")
+    keys.follow()
+    assert_file(cluster, "last", "labelled", None)
+
+
 def test_node_eviction_form_lists_the_nodes_secrets_and_requires_its_name_as_confirmation(
     cluster: RunningCluster, person: BrowserUser
 ) -> None:
     agent = cluster.add_agent()
     cluster.create_secret("stolen", b"known")
-    cluster.create_service("edge", 20005, "stolen", constraints=[f"node.name=={agent.name}"])
+    cluster.create_secret("timed", b"known too")
+    cluster.ok("PUT", "/v1/secrets/timed/schedule", {"every_s": 86_400, "generator": "hex"})
+    cluster.create_service(
+        "edge", 20005, "stolen", "timed", constraints=[f"node.name=={agent.name}"]
+    )
     person.open(f"/nodes/{agent.name}")
     person.follow("Evict\u2026")
     assert "flagged: rotate it by hand" in person.text("tbody")
+    assert person.text("form .links").split() == ["edge"]
     person.fill(confirm="n1")
     person.follow("Evict node")
     assert f"type {agent.name}" in person.text("#confirm-error")
@@ -283,6 +355,8 @@ def test_node_eviction_form_lists_the_nodes_secrets_and_requires_its_name_as_con
     person.follow("Evict node")
     person.wait_for_text("its agent reported that it wiped all files")
     assert agent.read("edge", "stolen") is None
+    person.wait_for_text("has a new value", "tbody tr:last-child")
+    assert "has a new value" not in person.text("tbody tr")
     assert_usable(person)
     person.follow("Rotate")
     person.fill(value="known")

@@ -1,5 +1,7 @@
 """Test the forms of `strongroom ui --edit` with concurrent edits, team permissions and a hook."""
 
+import re
+import shlex
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -111,6 +113,35 @@ def test_replaced_file_keeps_its_settings_except_the_pin(cluster, admin: FormCli
     assert after == [{**before, "source": "new", "version": "primary"}]
 
 
+def test_mode_form_and_its_command_change_only_the_mode(cluster, admin: FormClient) -> None:
+    shell = CommandLine(cluster.base / "shell")
+    shell.ok("secret", "create", "key", "--generate", "hex")
+    file = "source=key,target=id,version=1,on-lease-loss=wipe,lease=5m"
+    shell.ok("service", "create", "ssh", "--secret", file, "--on-change-signal", "HUP")
+    before = shell.json("service", "inspect", "ssh")["spec"]
+    path = "/edit/edit-file?service=ssh&target=id"
+    refused = admin.submit(path, admin.form(path) | {"file_mode": "0666"})
+    assert find_field_error(refused, "file_mode")
+    outcome = admin.submit(path, admin.form(path) | {"file_mode": "0400"})
+    expected = before | {"references": [before["references"][0] | {"mode": "0400"}]}
+    assert shell.json("service", "inspect", "ssh")["spec"] == expected
+    shell.ok("service", "rollback", "ssh")
+    shell.ok(*shlex.split(re.search("<code data-copy>strongroom (.*?)<", outcome)[1]))
+    assert shell.json("service", "inspect", "ssh")["spec"] == expected
+
+
+def test_label_form_asks_before_services_keep_a_secret_that_their_team_loses(cluster, admin):
+    shell = CommandLine(cluster.base / "shell")
+    shell.ok("operator", "add", "ci", "--role", "deployer", "--label", "team=ci")
+    shell.ok("secret", "create", "handed", "--generate", "hex", "--label", "team=ci")
+    shell.ok("service", "create", "runner", "--secret", "handed", "--label", "team=ci")
+    path = "/edit/edit-labels?secret=handed"
+    fields = admin.form(path) | {"labels": "team=ops"}
+    assert find_field_error(admin.submit(path, fields), "keep_services")
+    assert "team=ci -> ops" in admin.submit(path, fields | {"keep_services": "yes"})
+    assert shell.json("secret", "inspect", "handed")["labels"] == {"team": "ops"}
+
+
 def test_form_generates_the_remembered_kind_of_value(cluster, admin: FormClient) -> None:
     made = {"name": "made", "source": "generated", "kind": "hex", "length": "40"}
     assert "created" in admin.submit("/edit/new-secret", admin.form("/edit/new-secret") | made)
@@ -120,10 +151,19 @@ def test_form_generates_the_remembered_kind_of_value(cluster, admin: FormClient)
     assert [one["size"] for one in cluster.ok("GET", "/v1/secrets/made")["versions"]] == [40, 40]
 
 
-def test_manager_errors_are_shown_beside_their_form_fields(admin: FormClient) -> None:
+def test_manager_errors_are_shown_beside_their_form_fields(cluster, admin: FormClient) -> None:
     for name, text in {"constraints": "zone=a", "replicas": "999999", "secret": "absent"}.items():
         fields = admin.form("/edit/new-service") | {"name": "new", name: text}
         assert find_field_error(admin.submit("/edit/new-service", fields), name), name
+    cluster.ok("POST", "/v1/services", {"name": "certified", "certificate": True})
+    cluster.create_secret("attached", b"x")
+    for name, text in {"secret": "absent", "target": "tls.key", "file_mode": "9"}.items():
+        fields = admin.form("/edit/attach") | {
+            "service": "certified",
+            "secret": "attached",
+            name: text,
+        }
+        assert find_field_error(admin.submit("/edit/attach", fields), name), name
     fields = admin.form("/edit/attach") | {"service": "absent", "secret": "absent"}
     assert "no service" in find_field_error(admin.submit("/edit/attach", fields), "service")
 

@@ -16,7 +16,7 @@ import msgspec
 from strongroom.cluster.control.callers import TEAM_ROLES, granted, teams_of
 from strongroom.cluster.control.policy import Principal, Role, in_reach
 from strongroom.cluster.protocol.api.usage import Usage
-from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Reason
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.members import Level, TeamRecord
@@ -166,7 +166,8 @@ def check_label_change(
     )
     raise Conflict(
         f"{kind} {source.name!r} is used by {users}, whose operators would lose access: let the "
-        f"services keep it with --keep-services, or {advice}"
+        f"services keep it with --keep-services, or {advice}",
+        reason=Reason.SERVICES_LOSE_ACCESS,
     )
 
 
@@ -218,7 +219,8 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
     names = ", ".join([*list(lost)[:_NAMED], *([f"{more} more"] if more > 0 else [])])
     raise Conflict(
         f"services would keep secrets or configs that their teams may no longer use: {names}; let "
-        f"them with --keep-services, or {advice}"
+        f"them with --keep-services, or {advice}",
+        reason=Reason.SERVICES_LOSE_ACCESS,
     )
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.errors import InvalidRequest, Reason
 from strongroom.cluster.store.records.members import Availability, NodeRecord
 
 MAX_CONSTRAINTS: Final = 32
@@ -72,7 +72,8 @@ def parse_constraint(text: str) -> Constraint:
     if found is None:
         raise InvalidRequest(
             f"constraint {text[:64]!r} is not understood; write node.labels.KEY==VALUE, "
-            "node.name==VALUE or node.id==VALUE, or != for the opposite"
+            "node.name==VALUE or node.id==VALUE, or != for the opposite",
+            reason=Reason.INVALID_CONSTRAINT,
         )
     label = found["label"] or ""
     return Constraint(found["field"] or "labels", label, found["operator"] == "==", found["value"])
@@ -82,7 +83,10 @@ def check(texts: Iterable[str]) -> tuple[str, ...]:
     """Return the constraints in normalised form. Raises InvalidRequest."""
     parsed = tuple(str(parse_constraint(text)) for text in texts)
     if len(parsed) > MAX_CONSTRAINTS:
-        raise InvalidRequest(f"a service takes at most {MAX_CONSTRAINTS} constraints")
+        raise InvalidRequest(
+            f"a service takes at most {MAX_CONSTRAINTS} constraints",
+            reason=Reason.INVALID_CONSTRAINT,
+        )
     return parsed
 
 

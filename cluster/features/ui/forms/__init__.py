@@ -7,6 +7,6 @@ multipart   reads a request's body, in memory only
 form        the shared types for fields, errors and outcomes
 routes      shows a form, and carries out each submission once
 values      a secret's value: typed, uploaded or generated
-secrets, services, eviction   the individual forms
+secrets, services, service_edits, eviction   the individual forms
 progress    the page after a submission, which shows the progress of the rollout
 """

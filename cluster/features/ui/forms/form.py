@@ -1,6 +1,8 @@
 """The types that all forms share: entered fields, field errors, submissions and outcomes."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import hashlib
+import json
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -29,21 +31,44 @@ class FieldError(errors.InvalidRequest):
 
 
 @contextmanager
-def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Iterator[None]:
+def beside(
+    name: str,
+    *kinds: type[errors.ClusterError],
+    reason: errors.Reason | None = None,
+    advice: str = "",
+) -> Iterator[None]:
     """Make errors from the `with` block appear beside the form field called `name`.
 
     Matching errors are re-raised as FieldError. `kinds` gives the exception types to match
-    (default: InvalidRequest). If `about` is given, the message must also contain that text.
-    MalformedMessage never matches, because the user's input does not cause it.
+    (default: InvalidRequest). If `reason` is given, the error must also have that reason. `advice`
+    replaces the error's own, which is for a terminal.
     """
     try:
         yield
     except FieldError, errors.MalformedMessage:  # the latter is no fault of an entry
         raise
     except errors.ClusterError as error:
-        if not isinstance(error, kinds or errors.InvalidRequest) or about not in error.message:
+        # An error beside a field says that nothing was changed. After a failover, that is unknown.
+        may_be_done = hasattr(error, "__notes__") and not error.answers_only_attempt
+        is_match = isinstance(error, kinds or errors.InvalidRequest)
+        if may_be_done or not is_match or reason not in {None, error.reason}:
             raise
-        raise FieldError(name, error.message) from None
+        raise FieldError(name, f"{error.problem}; {advice}" if advice else error.message) from None
+
+
+def fingerprint(*shown: object) -> str:
+    """Return a digest of the JSON values that a form shows, to notice a colleague's change."""
+    return hashlib.sha256(json.dumps(shown, sort_keys=True).encode()).hexdigest()
+
+
+def format_labels(labels: Mapping[str, str]) -> str:
+    """Return `labels` as the text of the field `labels`."""
+    return "\n".join(f"{key}={value}" for key, value in sorted(labels.items()))
+
+
+def repeat_flag(flag: str, values: Iterable[str]) -> list[str]:
+    """Return command-line arguments such as `["--label", "a=1", "--label", "b=2"]`."""
+    return [word for value in values for word in (flag, value)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +111,32 @@ class Entries:
             return check_labels(labels)
 
     def flags(self, flag: str, name: str) -> list[str]:
-        """Return command-line arguments that repeat `flag` for each line of the field `name`.
+        """Return command-line arguments that repeat `flag` for each line of the field `name`."""
+        return repeat_flag(flag, self.lines(name))
 
-        For example, the lines `a=1` and `b=2` can become `["--label", "a=1", "--label", "b=2"]`.
-        """
-        return [word for line in self.lines(name) for word in (flag, line)]
+    def added(self, name: str) -> list[str]:
+        """Return the lines that the user has added to the field `name` of an edit form."""
+        return [line for line in self.lines(name) if line not in self.lines(f"was_{name}")]
+
+    def removed(self, name: str) -> list[str]:
+        """Return the lines that the user has removed from the field `name` of an edit form."""
+        return [line for line in self.lines(f"was_{name}") if line not in self.lines(name)]
+
+    def added_labels(self) -> dict[str, str]:
+        """Return the labels that are new or have a new value. Raises FieldError if invalid."""
+        added = self.added("labels")
+        return {key: value for key, value in self.labels().items() if f"{key}={value}" in added}
+
+    def removed_label_keys(self) -> list[str]:
+        """Return the keys of the labels that the user has removed."""
+        staying = {line.partition("=")[0] for line in self.lines("labels")}
+        removed = (line.partition("=")[0] for line in self.removed("labels"))
+        return [key for key in removed if key not in staying]
+
+    def label_edit_words(self) -> list[str]:
+        """Return the command-line arguments that make the user's changes to the labels."""
+        removals = repeat_flag("--label-rm", self.removed_label_keys())
+        return [*removals, *repeat_flag("--label-add", self.added("labels"))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,8 +194,11 @@ class Outcome:
     """The opening words of the progress message, as in "arrived on 2 of 3 nodes"."""
     removed_from: str = ""
     """The list page to go back to after a removal: "secrets" or "services". Otherwise ""."""
+    is_new_secret: bool = False
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
+    rotated: Collection[str] = ()
+    """The secrets that the eviction gives a new value."""
     words: Sequence[str] = ()
     """The arguments of the equivalent `strongroom` command."""
 
@@ -163,8 +212,9 @@ class Form(NamedTuple):
     view: Callable[[PageClient, Offers, Entries], dict[str, object]]
     """A function that returns the variables for the form's Jinja template.
 
-    Two variables are special. `defaults` holds the initial field values. `seen` is a fingerprint of
-    the edited object, and lets `submit` detect concurrent changes.
+    Three variables are special. `defaults` holds the initial field values. `seen` is a fingerprint
+    of what the form shows, and lets `submit` detect concurrent changes. `present` holds the stored
+    values of an edit form's fields, which are sent back as `was_NAME`.
     """
     words: Callable[[Entries], list[str]]
     """A function that returns the arguments of the `strongroom` command equivalent to the form.

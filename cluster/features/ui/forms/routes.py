@@ -27,7 +27,7 @@ from starlette.routing import Route
 from strongroom.cluster.client.failures import explanation
 from strongroom.cluster.features.ui.client import PageClient, is_refusal
 from strongroom.cluster.features.ui.commands import Commands
-from strongroom.cluster.features.ui.forms import eviction, secrets, services
+from strongroom.cluster.features.ui.forms import eviction, secrets, service_edits, services
 from strongroom.cluster.features.ui.forms.form import (
     WHOLE_FORM,
     Entries,
@@ -46,6 +46,7 @@ from strongroom.cluster.protocol.errors import (
     InvalidRequest,
     InvariantViolation,
     NotFound,
+    OutcomeUnknown,
     PayloadTooLarge,
     Unavailable,
 )
@@ -87,7 +88,7 @@ class Forms:
     def routes(self) -> list[Route]:
         """Return the routes of all forms, and of the page that shows a submission's result."""
         done = Shown(f"{FORMS}done/{{id}}", "forms/done.html", self._done, pause_s=PAUSE_S)
-        forms = (*secrets.FORMS, *services.FORMS, *eviction.FORMS)
+        forms = (*secrets.FORMS, *services.FORMS, *service_edits.FORMS, *eviction.FORMS)
         return [self._pages.route(done), *map(self._route, forms)]
 
     def _route(self, form: Form) -> Route:
@@ -122,6 +123,11 @@ class Forms:
             raise
         if isinstance(defaults := values.get("defaults"), dict):
             entries = Entries({**defaults, **entries.texts})
+        if isinstance(present := values.get("present"), dict):
+            # Entries that were made for an older state would undo the colleague's change.
+            kept = entries.texts if entries.text("seen") == values["seen"] else {}
+            shown = {f"was_{name}": text for name, text in present.items()}
+            entries = Entries({**entries.texts, **present, **kept, **shown})
         return values | {
             "action": FORMS + form.name,
             "entries": entries,
@@ -213,6 +219,10 @@ class Forms:
             return replace(form.submit(submission), words=form.words(entries))
         except FieldError as error:
             return FieldError(error.name, error.message)
+        except OutcomeUnknown as error:
+            advice = "check the object's page before you send the form again"
+            request = f"request {parts.texts['request_id']}"
+            return FieldError(WHOLE_FORM, f"{error.problem}; {advice} ({request})")
         except Exception as error:  # noqa: BLE001  # the top level of a form, as `main` of a command
             return FieldError(WHOLE_FORM, explanation(error)[0])
 

@@ -22,7 +22,7 @@ PROD = Commands("prod")
             'href="/edit/roll-back?secret=db"',
         ),
         (value_lines.describe_result(["lf"]), "tick"),
-        (*cautions.of_damage({"damaged": ["receipt"]}), "send the form again"),
+        (*cautions.of_private_key("k", "rsa"), '"/edit/attach?secret=k">the mode 0400'),
     ],
 )
 def test_advice_names_a_page_or_form_instead_of_a_command(message, advice):
@@ -31,14 +31,8 @@ def test_advice_names_a_page_or_form_instead_of_a_command(message, advice):
 
 
 def test_command_without_a_form_is_given_whole_for_a_terminal():
-    command = "strongroom service update SERVICE --secret-add source=k,mode=0400 --context prod"
-    shown = advise(PROD, *cautions.of_private_key("k", "rsa"))
-    assert shown.endswith(f"<code>{command}</code> in a terminal")
-
-
-def test_replaced_advice_keeps_the_problem_and_the_request_id():
-    shown = advise(PROD, "a caller of role auditor may not; any (other) advice (request abc)")
-    assert shown == "a caller of role auditor may not; ask an admin (request abc)"
+    shown = advise(PROD, "run `strongroom hook ls`")
+    assert shown == "run <code>strongroom hook ls --context prod</code> in a terminal"
 
 
 @pytest.mark.parametrize("name", ['"><b>', "../audit", "db&urgent=yes"])

@@ -32,8 +32,12 @@ from tests.unit.features.ui.browser import Browser, PageResponse
 
 HOST = "abc.localhost:4000"
 VALUE = "c4n4ry77"
+NODE = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
 HOLDER = {"node": "n1", "services": ["web"]}
 AT = "2026-01-01T00:00:00Z"
+SCHEDULE = {"every_s": 60.0, "generator": "hex", "length": 0, "hook": "party", "next_at": AT}
+SHOWN = {"mode": "replicated", "replicas": "2", "constraints": "node.name!=n9", "labels": "a=b"}
+"""The fields of the form that edits service web."""
 Fields = Mapping[str, str | bytes]
 
 
@@ -48,12 +52,14 @@ def build_secret(primary: int) -> dict[str, object]:
         }
         for number in range(1, primary + 1)
     ]
-    return {"id": "s1", "name": "db", "labels": {}, "versions": versions, "used_by": []}
+    return {"id": "s1", "name": "db", "labels": {"a": "b"}, "versions": versions, "used_by": []}
 
 
 def build_service() -> dict[str, object]:
     references = [{"source": "db", "target": "pw", "mode": "0400", "config": False}]
-    spec = {"references": references, "constraints": [], "labels": {"a": "b"}, "replicas": 2}
+    references[0] |= {"version": "primary", "previous": False, "lease_s": None}
+    spec = {"references": references, "constraints": ["node.name!=n9"], "labels": {"a": "b"}}
+    spec |= {"replicas": 2, "global": False}
     return {"id": "w1", "name": "web", "spec": spec, "previous_spec": None, "spec_number": 7}
 
 
@@ -61,7 +67,6 @@ def build_service() -> dict[str, object]:
 def objects(manager: Canned) -> None:
     """Make the fake manager serve secret db, service web and node n1, and accept every write."""
     manager.follows_declarations = False
-    node = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
     reads = {
         "search": {"secrets": [], "found": 0, "attention": {}},
         "secrets": {"secrets": [], "next": None},
@@ -71,7 +76,7 @@ def objects(manager: Canned) -> None:
         "services": {"services": [], "next": None},
         "services/web": build_service(),
         "services/web/tasks": {"tasks": []},
-        "nodes/n1/exposure": node,
+        "nodes/n1/exposure": NODE,
     }
     for path, response in reads.items():
         manager.on(f"GET /v1/{path}", (200, response))
@@ -82,6 +87,7 @@ def objects(manager: Canned) -> None:
         manager.on(request, (200, done))
     for path in ("secrets/db", "services/web"):
         manager.on(f"DELETE /v1/{path}", (200, done))
+    manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {"c": "d"}}))
     manager.on("POST /v1/nodes/n1/evict", (200, {"id": "i1", "name": "n1", "secrets": []}))
 
 
@@ -104,7 +110,7 @@ def page(context: Context, pages: Starlette) -> Browser:
 def open_form(page: Browser, path: str) -> dict[str, str]:
     form = page.get(FORMS + path)
     assert form.status == 200, form.text
-    return parse_hidden_fields(form.text)
+    return parse_hidden_fields(html.unescape(form.text))
 
 
 def post_form(page: Browser, path: str, fields: Fields, **headers: str) -> PageResponse:
@@ -153,7 +159,18 @@ def list_writes(manager: Canned) -> list[tuple[str, str, object]]:
         ("attach", {"service": "web", "secret": "tls"}),
         ("attach?service=web", {"service": "web", "secret": "x", "target": "pw",
                                 "replace": "web/pw"}),
+        ("attach", {"service": "web", "secret": "tls", "file_mode": "0400"}),
+        ("attach?service=web", {"service": "web", "secret": "x", "target": "pw",
+                                "replace": "web/pw", "file_mode": "0440"}),
         ("detach?service=web", {"target": "pw"}),
+        ("edit-service?service=web", {**SHOWN, "replicas": "3"}),
+        ("edit-service?service=web", {**SHOWN, "mode": "global"}),
+        ("edit-service?service=web", {**SHOWN, "constraints": "node.name == n1"}),
+        ("edit-service?service=web", {**SHOWN, "labels": "a=c\r\nd=e"}),
+        ("edit-service?service=web", {**SHOWN, "labels": "", "constraints": ""}),
+        ("edit-file?service=web&target=pw", {"file_mode": "0444"}),
+        ("edit-labels?secret=db", {"labels": "c=d"}),
+        ("edit-labels?secret=db", {"labels": "a=c", "keep_services": "yes"}),
         ("roll-back-service?service=web", {}),
         ("evict?node=n1", {"confirm": "n1", "rotate": "yes"}),
         ("evict?node=n1", {"confirm": "n1", "rotate": "no"}),
@@ -170,7 +187,7 @@ def test_submitting_a_form_shows_the_equivalent_cli_command(
     shown = re.search(r"<code data-copy>(.*?)</code>", outcome)[1]
     (by_form,) = list_writes(manager)
     (tmp_path / "FILE").write_text(VALUE)
-    no_wait = [] if path.startswith("remove") else ["--detach"]
+    no_wait = [] if path.startswith(("remove", "edit-labels")) else ["--detach"]
     run(*shlex.split(shown.replace("FILE", str(tmp_path / "FILE")))[1:], *no_wait)
     assert list_writes(manager) == [by_form, by_form]
 
@@ -208,6 +225,10 @@ def test_submitting_a_form_shows_the_equivalent_cli_command(
         ("detach?service=web", {"target": "other"}, "target", "choose one"),
         ("remove-secret?secret=db", {"confirm": "web"}, "confirm", "type db"),
         ("remove-service?service=web", {}, "confirm", "type web"),
+        ("edit-service?service=web", {**SHOWN, "replicas": ""}, "replicas", "whole number"),
+        ("edit-service?service=web", {**SHOWN, "labels": "a"}, "labels", "KEY=VALUE"),
+        ("edit-file?service=web&target=pw", {"file_mode": ""}, "file_mode", "enter a mode"),
+        ("edit-labels?secret=db", {"labels": "a=b"}, "labels", "has these labels already"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -321,6 +342,9 @@ def test_rotation_is_refused_if_the_secret_changed_after_the_form_was_opened(
         ("secret", build_secret(2) | {"id": "created-anew"}),
         ("secret", build_secret(3)),
         ("secret", build_secret(2) | {"labels": {"team": "blue"}}),
+        ("secret", build_secret(2) | {"schedule": SCHEDULE}),
+        ("secret", build_secret(2) | {"confined_to": ["node.name==n1"]}),
+        ("secret", build_secret(2) | {"signed_by": ["release"]}),
         ("secret", build_secret(2) | {"used_by": ["web"], "rollback_only": ["web"]}),
         ("service", build_service() | {"id": "created-anew"}),
         ("service", build_service() | {"spec_number": 8}),
@@ -331,7 +355,7 @@ def test_removal_is_refused_if_the_object_changed_after_the_form_was_opened(
 ) -> None:
     name = changed["name"]
     path = f"remove-{kind}?{kind}={name}"
-    stale = {**open_form(page, path), "confirm": name}
+    stale = {**open_form(page, path), "confirm": name, "drop_rollback": "yes"}
     assert post_form(page, path, {**stale, "token": ""}).status == 403
     manager.on(f"GET /v1/{kind}s/{name}", (200, changed))
     assert "has changed since" in page.get(post_form(page, path, stale).headers["location"]).text
@@ -369,6 +393,7 @@ def test_form_reports_an_unknown_outcome_if_no_manager_responds(
     location = post_form(page, "rotate", fields).headers["location"]
     manager.on("GET /v1/secrets/db", (200, None))
     assert "it is unknown whether the change was made" in page.get(location).text
+    assert "before you send the form again" in page.get(location).text
 
 
 def test_ui_serves_no_forms_without_the_edit_flag(context: Context) -> None:
@@ -548,3 +573,171 @@ def test_detach_form_removes_only_the_chosen_file_even_if_named_like_another_sec
     submit_form(page, form, {"target": second})
     ((_, _, sent),) = list_writes(manager)
     assert sent["spec"]["references"] == [old]
+
+
+def change_first_version(**fields):
+    secret = build_secret(2)
+    secret["versions"][0] |= fields
+    return secret
+
+
+@pytest.mark.threat("T-166")
+@pytest.mark.parametrize(
+    ("path", "fields", "read", "changed"),
+    [
+        (
+            "rotate?secret=db",
+            {"value": VALUE},
+            "secrets/db",
+            build_secret(2) | {"schedule": SCHEDULE},
+        ),
+        (
+            "rotate?secret=db",
+            {"value": VALUE},
+            "secrets/db",
+            build_secret(2) | {"used_by": ["new"]},
+        ),
+        (
+            "rotate?secret=db",
+            {"value": VALUE},
+            "secrets/db",
+            build_secret(2) | {"labels": {"read-once": "key"}},
+        ),
+        (
+            "rotate?secret=db",
+            {"value": VALUE},
+            "secrets/db/versions",
+            change_first_version(pinned_by=["web"]),
+        ),
+        (
+            "roll-back?secret=db",
+            {"version": "1"},
+            "secrets/db/versions",
+            change_first_version(revocation="done"),
+        ),
+        (
+            "roll-back?secret=db",
+            {"version": "1"},
+            "secrets/db/versions",
+            change_first_version(leaked=True),
+        ),
+        (
+            "edit-labels?secret=db",
+            {"labels": "c=d"},
+            "secrets/db",
+            build_secret(2) | {"labels": {}},
+        ),
+        ("evict?node=n1", {"confirm": "n1"}, "nodes/n1/exposure", NODE | {"stranded": ["new"]}),
+        ("evict?node=n1", {"confirm": "n1"}, "nodes/n1/exposure", NODE | {"services": ["new"]}),
+    ],
+)
+def test_form_is_refused_if_a_setting_that_it_showed_has_changed(
+    page, manager, path, fields, read, changed
+):
+    stale = {**open_form(page, path), **fields}
+    manager.on(f"GET /v1/{read}", (200, changed))
+    assert "has changed since" in page.get(post_form(page, path, stale).headers["location"]).text
+    assert list_writes(manager) == []
+
+
+def test_rotate_form_is_not_refused_because_time_has_passed(page, manager):
+    before = change_first_version(state="active") | {"schedule": SCHEDULE}
+    manager.on("GET /v1/secrets/db", (200, before))
+    fields = {**open_form(page, "rotate?secret=db"), "value": VALUE}
+    later = build_secret(2) | {"schedule": SCHEDULE | {"next_at": "2026-02-01T00:00:00Z"}}
+    manager.on("GET /v1/secrets/db", (200, later))
+    post_form(page, "rotate", fields)
+    assert len(list_writes(manager)) == 1
+
+
+def test_rotate_form_shows_pins_and_warns_of_a_key_before_the_rotation(page, manager):
+    manager.on("GET /v1/secrets/db", (200, build_secret(2) | {"labels": {"read-once": "key"}}))
+    manager.on("GET /v1/secrets/db/versions", (200, change_first_version(pinned_by=["web"])))
+    shown = page.get("/edit/rotate?secret=db").text
+    assert "Version 1 is pinned by web" in shown
+    assert "stored data may depend on the old value of db" in shown
+
+
+def build_service_with_commands(password, **settings):
+    service = build_service() | {"tasks_desired": 2, "tasks_running": 2}
+    command = ["/bin/check", f"--password={password}"]
+    service["spec"] |= {"health": {"command": command, "interval_s": 1.0}, **settings}
+    service["spec"]["on_change"] = {"command": command}
+    return service
+
+
+def test_rollback_preview_names_each_change_but_no_argument_of_a_command(page, manager):
+    service = build_service_with_commands(f"{VALUE}-new")
+    previous = build_service_with_commands(f"{VALUE}-old")["spec"]
+    previous["references"][0] |= {"uid": 20007}
+    manager.on("GET /v1/services/web", (200, service | {"previous_spec": previous}))
+    preview = page.get("/edit/roll-back-service?service=web").text
+    assert VALUE not in preview
+    assert "health-cmd" in preview
+    assert "uid=20007" in preview
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [
+        ("edit-service?service=web", {**SHOWN, "replicas": "3"}),
+        ("edit-file?service=web&target=pw", {"file_mode": "0444"}),
+    ],
+)
+def test_edit_keeps_and_hides_a_command_that_a_colleague_has_set_meanwhile(
+    page, manager, path, fields
+):
+    entered = {**open_form(page, path), **fields}
+    service = build_service_with_commands(VALUE) | {"spec_number": 8}
+    manager.on("GET /v1/services/web", (200, service))
+    assert VALUE not in page.get(FORMS + path).text
+    assert VALUE not in page.get(post_form(page, path, entered).headers["location"]).text
+    ((_, _, sent),) = list_writes(manager)
+    edited = service["spec"] | {"name": "web"}
+    if "replicas" in fields:
+        edited["replicas"] = 3
+    else:
+        edited["references"][0]["mode"] = "0444"
+    assert sent == {"spec": edited, "expected_spec_number": 8}
+
+
+@pytest.mark.threat("T-166")
+def test_refused_edit_shows_the_colleagues_settings_so_that_it_cannot_undo_them(page, manager):
+    path = "edit-service?service=web"
+    stale = {**open_form(page, path), **SHOWN, "labels": "a=c"}
+    manager.on("GET /v1/services/web", (200, build_service_with_commands("x", replicas=5)))
+    again = page.get(post_form(page, path, stale).headers["location"]).text
+    assert "has changed since" in again
+    assert re.search(r'name="replicas"[^>]*value="(\d+)"', again)[1] == "5"
+    assert list_writes(manager) == []
+
+
+def test_edit_form_keeps_the_entries_after_a_mistake(page):
+    again = submit_form(
+        page, "edit-service?service=web", {**SHOWN, "replicas": "x", "labels": "c=d"}
+    )
+    assert ">c=d</textarea>" in again
+    assert parse_hidden_fields(again)["was_labels"].strip() == "a=b"
+
+
+def test_form_does_not_say_that_nothing_changed_if_an_earlier_attempt_got_no_response(
+    page, manager
+):
+    taken = {"code": "already_exists", "message": "taken"}
+    manager.on("POST /v1/secrets", (200, None), (409, taken))
+    again = submit_form(page, "new-secret", {"name": "db", "value": VALUE})
+    assert "may still take effect" in again
+    assert "Nothing was changed" not in again
+
+
+def test_result_page_links_no_node_for_a_member(page, manager, files, context):
+    targets = [{"node": "n1", "service": "web", "state": "done", "error": "", "at": AT}]
+    rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": targets}
+    manager.on("GET /v1/rollouts/r1", (200, rollout | {"nodes": 1, "nodes_reached": 1}))
+    form = "detach?service=web"
+    outcome = post_form(page, form, {**open_form(page, form), "target": "pw"}).headers["location"]
+    assert "/nodes/n1" in page.get(outcome).text
+    files.save(context._replace(role="member"))
+    assert "/nodes/n1" not in page.get(outcome).text
+    manager.on("GET /v1/rollouts/r1", (403, {"code": "permission_denied", "message": "no"}))
+    assert "event: refused" in page.get(outcome, accept="text/event-stream").text
