@@ -11,6 +11,7 @@ An urgent rotation does not ask this module. Source:
 docs/design/rotation.md#holders-of-an-old-version.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from strongroom.cluster.control.policy import Principal, hook_of
@@ -26,7 +27,8 @@ class Lockout(NamedTuple):
     """Why a routine rotation must not begin yet, and what ends the wait."""
 
     why: str
-    ends_by_itself: bool = False
+    holding: Sequence[holders.Holder]
+    """Who would be locked out; empty if the rotation only waits for an overlap to end."""
 
 
 def find_lockout(
@@ -45,7 +47,7 @@ def find_lockout(
         return None
     if usable == 1:
         why = holders.explain_refusal(view, secret, principal)
-        return Lockout(why) if why else None
+        return Lockout(why, list(holders.list_left_behind(view, secret))) if why else None
     # A running rotation has holders of its own, and the next one waits for it in any case.
     if rotation.get_open(view, SecretId(secret.id)) is not None:
         return None
@@ -73,6 +75,6 @@ def _find_pushed_out(
             f"version {version.number} would become the account's third password, which some "
             f"drivers never try, and {wait}; only if a password has leaked, run "
             f"`{versions.revoke_command(secret)}`",
-            ends_by_itself=not found,
+            found,
         )
     return None
