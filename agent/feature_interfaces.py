@@ -16,6 +16,7 @@ from strongroom.agent.workload.local_api import LocalApi, MayServe, ServiceHttpH
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest
+from strongroom.cluster.protocol.task_states import NoticeCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +89,7 @@ class VolumeDriver:
         """
         return None
 
-    def find_notices(self) -> dict[str, set[str]]:
+    def find_notices(self) -> dict[str, dict[NoticeCode, str]]:
         """Return status messages about containers that might not use their new files yet.
 
         The messages are keyed by service id. For example, a container's restart may have failed.

@@ -47,7 +47,7 @@ def _report(error: Exception, socket: str, operation: str) -> int:
     from strongroom.cluster.host.platform import advise_on_unit
 
     match error:
-        case Refused() if operation == "get" and str(error).startswith("not permitted, or "):
+        case Refused(code="permission_denied", reason=None) if operation == "get":
             command = "strongroom service update SERVICE --secret-add NAME"
             return fail(
                 f"{error}; if the service lacks the secret, run `{command}`", code_of(error.code)

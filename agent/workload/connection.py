@@ -191,7 +191,8 @@ class Connection:
             self._endpoint.log.info("local.refused", code=error.code)
         self._stays_open = False
         if not self._reader.is_http:
-            return _line(ok=False, code=error.code, message=error.message)
+            reason = {"reason": error.reason.value} if error.reason else {}
+            return _line(ok=False, code=error.code, message=error.message, **reason)
         content = json.dumps({"errors": [error.message]}).encode()
         head = self._http_head(error.status, len(content))
         is_head = isinstance(request, HttpRequest) and request.method == "HEAD"

@@ -19,7 +19,7 @@ from typing import Final
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.session.assignments import describe_versions
-from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
+from strongroom.cluster.protocol.errors import PermissionDenied, Reason, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.vault_requests import Headers
 from strongroom.cluster.protocol.wire import FileSpec
@@ -187,7 +187,7 @@ class LocalApi:
 
     def _require_no_policy(self, service: str) -> None:
         if refusal := self.explain_refusal(service):
-            raise PermissionDenied(refusal)
+            raise PermissionDenied(refusal, reason=Reason.SIGNING_POLICY)
 
     def _mounted_files(self, service: str) -> Sequence[FileSpec]:
         self._require_no_policy(service)

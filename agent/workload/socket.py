@@ -191,7 +191,7 @@ class ControlServer:
             case {"op": "service", "name": str(name)}:
                 description = self._describe(name)
                 if description is None:
-                    raise errors.ServiceNotFound(self._explain_missing(name))
+                    raise self._explain_missing(name)
                 return _as_json(asdict(description))
             case {"op": "status"}:
                 return _as_json(dict(self._status()))
@@ -205,15 +205,18 @@ class ControlServer:
                     "operations are status, mount-points, and service with a name"
                 )
 
-    def _explain_missing(self, name: str) -> str:
+    def _explain_missing(self, name: str) -> errors.ServiceNotFound:
         if self._is_in_session():
             if failure := self._get_mount_failure(name):
-                return f"service {name!r} has no files here: {failure[:_FAILURE_LENGTH]}"
-            return (
+                return errors.ServiceNotFound(
+                    f"service {name!r} has no files here: {failure[:_FAILURE_LENGTH]}"
+                )
+            return errors.ServiceNotFound(
                 f"service {name!r} is not placed on this node (check the name with "
-                "`strongroom service ls`)"
+                "`strongroom service ls`)",
+                reason=errors.Reason.NOT_PLACED,
             )
-        return (
+        return errors.ServiceNotFound(
             f"service {name!r} has no files here, and the agent has reached no manager (start or "
             "unlock the managers; the agent's log has the reason)"
         )

@@ -4,6 +4,7 @@ A wrong clock causes the same TLS error as an expired certificate. The user need
 to distinguish the two causes.
 """
 
+import re
 import ssl
 import time
 from contextlib import closing, suppress
@@ -12,7 +13,8 @@ from typing import Final
 from strongroom.cluster.protocol.handshakes import Handshakes
 
 CLOCK_ADVICE: Final = "check the clocks of both machines"
-OWN_TIME: Final = ", and this machine's time is "
+DATE: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:]{8}Z")
+"""Matches the results of `format_date`."""
 _OUT_OF_TIME: Final = frozenset({9, 10})
 """OpenSSL's error codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 _NO_CHECK_TIME: Final = 0x200000
@@ -32,7 +34,7 @@ def describe_dates(begins_s: float, ends_s: float, now_s: float | None) -> str:
     which OpenSSL also uses.
     """
     begins, ends, now = map(format_date, (begins_s, ends_s, now_s))
-    return f"it is valid from {begins} to {ends}{OWN_TIME}{now}"
+    return f"it is valid from {begins} to {ends}, and this machine's time is {now}"
 
 
 def is_out_of_time(error: Exception) -> bool:

@@ -36,6 +36,14 @@ class Reason(StrEnum):
     """`unauthenticated`: no manager accepted the client's certificate in the TLS handshake."""
     UNREADABLE_KEYRING = "unreadable_keyring"
     """`open_failed`: the unlock key is right, but does not lead to the store's keyring."""
+    NEWER_FORMAT = "newer_format"
+    """`open_failed`: a later release wrote the store."""
+    SIGNING_POLICY = "signing_policy"
+    """`permission_denied`: the service's files go only to containers with a signed image."""
+    NOT_PLACED = "not_placed"
+    """`service_not_found`: an agent is in session, and has no such service."""
+    MISCONFIGURED = "misconfigured"
+    """`unavailable`: a server's name, certificate or protocol is wrong, so waiting cannot help."""
     INVALID_REPLICAS = "invalid_replicas"
     """`invalid_request`: a service's number of replicas is out of range."""
     INVALID_CONSTRAINT = "invalid_constraint"
@@ -70,6 +78,8 @@ class ClusterError(Exception):
     reason: Reason | None = None
     audit_detail = ""
     """If set, this error hides a denial of rights. The audit log records it, with this detail."""
+    request_note = ""
+    """Set by a client to the one among the error's notes that has the request's id."""
     answers_only_attempt = False
     """Set by a client if no earlier attempt of the refused request may still take effect."""
 

@@ -81,13 +81,9 @@ class Deliveries:
         return f"service {name} lacks files: {reason}; see `strongroom service ps {name}`"
 
     def _explain_no_session(self) -> str:
-        failure = self._get_connection_failure()
-        if "`strongroom unlock`" in failure:
+        if failure := self._get_connection_failure():  # it has the advice for its cause
             return f"no manager is reachable ({failure})"
-        if failure.endswith("(HTTP 503)"):  # it runs and is unlocked, but may be migrating
-            return f"no manager is reachable ({failure}); see `strongroom status`"
-        detail = f" ({failure})" if failure else ""
-        return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
+        return "no manager is reachable; start the managers, or run `strongroom unlock`"
 
     def _has_all_files(self, assigned: wire.ServiceAssignment) -> bool:
         """Return whether all files of a service are mounted, and none has an expired lease.

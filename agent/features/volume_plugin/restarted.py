@@ -15,7 +15,7 @@ from strongroom.agent.features.volume_plugin.engine import KILLED, Engine, Inspe
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.programs.restart import PROBATION_S, PROOF_S, find_proof_s
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
-from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN
+from strongroom.cluster.protocol.task_states import NoticeCode
 
 PERIOD_S: Final = 1.0
 _ORDERLY: Final = frozenset({0, 128 + signal.SIGTERM, KILLED})
@@ -34,7 +34,7 @@ class _Probation:
 
     This stays True until the container runs again or is removed.
     """
-    notice: str = UNPROVEN
+    notice: NoticeCode | None = NoticeCode.UNPROVEN
     running_s: float = 0.0
     proof_s: float = PROOF_S
     restart_count: int | None = None
@@ -54,20 +54,20 @@ class _Probation:
             # The kernel kills a sidecar when the container that it belongs to crashes.
             self.is_down |= has_crashed or (self.is_sidecar and state.exit_code == KILLED)
             if not has_crashed:
-                self.notice = RESTART_FAILED if self.notice == RESTART_FAILED else ""
+                self.notice = self.notice if self.notice is NoticeCode.RESTART_FAILED else None
                 return self.is_down
         else:
             self.is_down = False
         if has_crashed:
             self.proof_s = max(self.proof_s, find_proof_s(self.running_s))
-            self.notice, self.running_s = RESTART_FAILED, 0.0
+            self.notice, self.running_s = NoticeCode.RESTART_FAILED, 0.0
             self.has_lost_sidecars = True
         elif state.status != "restarting":
             self.has_started = True
             self.running_s += PERIOD_S
-        if self.notice != RESTART_FAILED or self.running_s >= self.proof_s:
-            proof = UNPROVEN if self.running_s < PROOF_S else ""
-            self.notice = proof if self.running_s else RESTARTING
+        if self.notice is not NoticeCode.RESTART_FAILED or self.running_s >= self.proof_s:
+            proof = NoticeCode.UNPROVEN if self.running_s < PROOF_S else None
+            self.notice = proof if self.running_s else NoticeCode.RESTARTING
         return self.running_s < PROBATION_S
 
 
@@ -109,7 +109,7 @@ class RestartedContainers:
             is_sidecar,
             has_started=not is_down,
             is_down=is_down,
-            notice=RESTART_FAILED if is_down else UNPROVEN,
+            notice=NoticeCode.RESTART_FAILED if is_down else NoticeCode.UNPROVEN,
         )
         if self._task is None or self._task.done():
             self._task = self._group.create_task(self._poll(engine))
@@ -123,16 +123,23 @@ class RestartedContainers:
         for (service, container_id), probation in list(self._watched.items()):
             if service not in files:
                 del self._watched[service, container_id]
-            elif probation.notice == RESTART_FAILED and files[service] != self._files.get(service):
+            elif probation.notice is NoticeCode.RESTART_FAILED and files[
+                service
+            ] != self._files.get(service):
                 self._watched[service, container_id] = replace(
-                    probation, has_started=False, notice=UNPROVEN, running_s=0.0, restart_count=None
+                    probation,
+                    has_started=False,
+                    notice=NoticeCode.UNPROVEN,
+                    running_s=0.0,
+                    restart_count=None,
                 )
         self._files = files
 
-    def list_notices(self) -> Iterator[tuple[str, str]]:
-        """Yield (service name, status message) for each recently restarted container."""
+    def list_notices(self) -> Iterator[tuple[str, NoticeCode]]:
+        """Yield (service name, notice) for each restarted container that is in doubt."""
         for (service, _), probation in self._watched.items():
-            yield service, probation.notice
+            if probation.notice is not None:
+                yield service, probation.notice
 
     def list_down(self, volume_name: str) -> list[str]:
         """Return the ids of a volume's containers that are stopped after a failed restart.

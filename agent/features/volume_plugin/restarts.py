@@ -33,7 +33,7 @@ from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.host.state_files import load_state, save_state
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTARTING
+from strongroom.cluster.protocol.task_states import NoticeCode
 
 log = structlog.get_logger(__name__)
 
@@ -161,19 +161,26 @@ class Restarts:
             failures.append(f"container {ids} was not restarted: {self._retries[name].reason}")
         return "; ".join(failures)
 
-    def list_notices(self) -> Iterator[tuple[str, str]]:
-        """Yield (service name, status message) for each unfinished or failed container restart."""
+    def list_notices(self) -> Iterator[tuple[str, NoticeCode]]:
+        """Yield (service name, notice) for each unfinished or failed container restart.
+
+        `NOT_NOTIFIED` stands for `ONE_OFF_RUNS`.
+        """
         known = self._volumes.known
         restarting = {known[name].service for name in known if self.is_under_way(name)}
-        yield from ((service, RESTARTING) for service in restarting)
+        yield from ((service, NoticeCode.RESTARTING) for service in restarting)
         for service, notice in self.on_probation.list_notices():
             # How a container ends for a restart says nothing about the new files.
             if service not in restarting:
                 yield service, notice
         for name in self._owed.keys() & known.keys():
             if any(container_id in self._one_off for container_id, _ in self._owed[name]):
-                yield known[name].service, ONE_OFF_RUNS
-        yield from ((known[name].service, NOT_RESTARTED) for name in self._retries if name in known)
+                yield known[name].service, NoticeCode.NOT_NOTIFIED
+        yield from (
+            (known[name].service, NoticeCode.NOT_RESTARTED)
+            for name in self._retries
+            if name in known
+        )
 
     def cancel(self) -> None:
         """Cancel the tasks that restart containers. Unfinished restarts remain pending."""

@@ -22,7 +22,8 @@ from strongroom.agent.host.processes import Program, programs_of
 from strongroom.agent.host.state_files import load_state, save_state
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from strongroom.cluster.host.system_calls import send_pidfd_signal
-from strongroom.cluster.protocol.notices import COMMAND_RUNS
+from strongroom.cluster.protocol.notices import COMMAND_RUNS, join_notices
+from strongroom.cluster.protocol.task_states import NoticeCode
 from strongroom.cluster.protocol.wire import ServiceAssignment
 
 log = structlog.get_logger(__name__)
@@ -48,10 +49,16 @@ class _Debt(msgspec.Struct):
     unsignalled: set[str] = set()  # msgspec copies it
     signal_error: str = ""
     command_error: str = ""
+    awaits_command: bool = False
+    """Whether the command has yet to end for the first time."""
 
     @property
     def is_open(self) -> bool:
-        return bool(self.unsignalled or self.signal_error or self.command_error)
+        return bool(self.unsignalled or self.signal_error or self.owes_command)
+
+    @property
+    def owes_command(self) -> bool:
+        return self.awaits_command or bool(self.command_error)
 
 
 class OnChange:
@@ -83,6 +90,9 @@ class OnChange:
         self._group = group
         self._file = file
         saved = load_state(file, dict[str, _Debt]) or {}
+        for debt in saved.values():
+            if debt.command_error == COMMAND_RUNS:  # how 0.9.0 saved `awaits_command`
+                debt.command_error, debt.awaits_command = "", True
         self._services = {i: service for i, service in in_place().items() if i in saved}
         """The services that must still be notified, keyed by service id.
 
@@ -98,14 +108,15 @@ class OnChange:
         """The ids of the services with a pending notification."""
         return self._debts.keys()
 
-    def get_notice(self, service_id: str) -> str:
-        """Return why a service has not been notified of its new files, or "" if it has been."""
+    def get_notice(self, service_id: str) -> dict[NoticeCode, str]:
+        """Return why a service has not been notified of its new files, as a code with its text."""
         debt = self._debts.get(service_id)
         if debt is None:
-            return ""
-        if debt.command_error == COMMAND_RUNS:
-            return COMMAND_RUNS
-        return "; ".join(filter(None, (debt.signal_error, debt.command_error)))
+            return {}
+        if debt.awaits_command:
+            return {NoticeCode.COMMAND_RUNS: COMMAND_RUNS}
+        text = join_notices(debt.signal_error, debt.command_error)
+        return {NoticeCode.NOT_NOTIFIED: text} if text else {}
 
     def notify(self, services: Iterable[ServiceAssignment]) -> None:
         """Send each of `services` its on-change signal, and save the unfinished notifications."""
@@ -164,7 +175,7 @@ class OnChange:
     def _start_notification(self, service: ServiceAssignment, programs: frozenset[str]) -> None:
         if service.service_id not in self._in_command:
             self._cancel(service.service_id)
-        debt = _Debt(programs, command_error=COMMAND_RUNS if service.on_change_command else "")
+        debt = _Debt(programs, awaits_command=bool(service.on_change_command))
         self._debts[service.service_id], self._services[service.service_id] = debt, service
         if not service.on_change_signal:
             return
@@ -190,11 +201,12 @@ class OnChange:
             service = self._in_place()[service_id]
             if debt.unsignalled:
                 self._signal(service, debt, Program.surely_handles)
-            if debt.command_error not in {"", COMMAND_RUNS} and self._is_replaced(service, debt):
+            if debt.command_error and self._is_replaced(service, debt):
                 debt.command_error = ""
-            if debt.command_error and command_in_s <= 0:
+            if debt.owes_command and command_in_s <= 0:
                 self._in_command.add(service_id)
                 debt.command_error = await self._run_command(service)
+                debt.awaits_command = False
                 self._in_command.discard(service_id)
                 command_in_s, retry_s = retry_s, min(2 * retry_s, _LAST_RETRY_S)
             self._save()

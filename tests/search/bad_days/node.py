@@ -78,7 +78,7 @@ class Node:
         self._notices = Notices(
             self._run_dir,
             self.files,
-            SimpleNamespace(get_notice=lambda _service_id: ""),
+            SimpleNamespace(get_notice=lambda _service_id: {}),
             self._failed,
             ContainerNotices(dict, lambda _matches: ()),
             list_invalid_certificates=set,

@@ -18,11 +18,10 @@ from strongroom.agent.features.volume_plugin.engine import (
     InspectedContainer,
     ListedContainer,
 )
-from strongroom.agent.features.volume_plugin.restarts import ONE_OFF_RUNS
 from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
-from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTART_FAILED, RESTARTING, UNPROVEN
+from strongroom.cluster.protocol.task_states import NoticeCode
 from tests.harness.polling import poll_until
 
 VOLUME = Volume(name="shop_red", service="red", restart=True)
@@ -151,7 +150,7 @@ class Node:
         await poll_until(lambda: not self.get_notices())
 
     def owes_restart(self) -> bool:
-        return ("red", NOT_RESTARTED) in self.containers.restarts.list_notices()
+        return ("red", NoticeCode.NOT_RESTARTED) in self.containers.restarts.list_notices()
 
 
 @pytest.fixture
@@ -251,10 +250,10 @@ async def test_one_off_container_is_not_restarted_and_is_reported_until_it_ends(
     node.one_off.add("b")
     async with node.run_agent():
         await node.change_files()
-        await poll_until(lambda: node.get_notices() == {ONE_OFF_RUNS})
+        await poll_until(lambda: node.get_notices() == {NoticeCode.NOT_NOTIFIED})
     async with node.run_agent():
         await node.wait(20)
-        assert node.get_notices() == {ONE_OFF_RUNS}
+        assert node.get_notices() == {NoticeCode.NOT_NOTIFIED}
         del node.pids["b"]
         assert node.get_error() == ""
         assert node.get_notices() == set()
@@ -268,9 +267,9 @@ async def test_failed_restart_stays_reported_while_a_further_change_tries_again(
     async with node.run_agent():
         await node.change_files()
         node.containers.notify([VOLUME])
-        assert node.get_notices() == {NOT_RESTARTED, RESTARTING}
+        assert node.get_notices() == {NoticeCode.NOT_RESTARTED, NoticeCode.RESTARTING}
         await node.wait(1)
-        assert RESTARTING not in node.get_notices()
+        assert NoticeCode.RESTARTING not in node.get_notices()
         assert node.owes_restart()
 
 
@@ -293,7 +292,7 @@ async def test_container_that_fails_to_start_is_reported_until_it_runs_or_is_rem
     node.fail_start_of_a("failed to create shim task")
     async with node.run_agent():
         await node.change_files()
-        await poll_until(lambda: node.get_notices() == {RESTART_FAILED})
+        await poll_until(lambda: node.get_notices() == {NoticeCode.RESTART_FAILED})
         await node.roll_back()
         assert "`docker start a`" in node.get_error()
         (node.removed.add if is_removed else node.exit_codes.pop)("a")
@@ -305,7 +304,7 @@ async def test_container_restart_blocked_by_missing_secret_files_is_not_reported
     node.fail_start_of_a("strongroom: volume shop_red is held: its lease has ended")
     async with node.run_agent():
         await node.change_files()
-        assert node.get_notices() == {UNPROVEN}
+        assert node.get_notices() == {NoticeCode.UNPROVEN}
         assert node.attempts_s == [0]
 
 
@@ -376,7 +375,7 @@ async def test_sidecar_is_restarted_again_when_main_container_recovers_from_cras
     async with node.run_agent():
         await node.change_files()
         node.exit_codes["a"] = 1
-        await poll_until(lambda: RESTART_FAILED in node.get_notices())
+        await poll_until(lambda: NoticeCode.RESTART_FAILED in node.get_notices())
         del node.exit_codes["a"]
         await poll_until(lambda: not node.get_notices())
     assert node.restarted == ["a", "x", "b", "c", "x"]
@@ -390,7 +389,7 @@ async def test_crashed_container_is_still_reported_after_its_secret_is_rolled_ba
         await node.change_files()
         node.pids.clear()
         node.exit_codes.update(a=1, b=137, c=137)  # somebody has stopped c
-        await poll_until(lambda: RESTART_FAILED in node.get_notices())
+        await poll_until(lambda: NoticeCode.RESTART_FAILED in node.get_notices())
         await node.roll_back()
         assert "`docker start a b`" in node.get_error()
 
@@ -409,14 +408,20 @@ async def test_container_that_agent_cannot_restart_is_reported_until_someone_res
     ("states", "expected"),
     [
         ("running running running running", [""]),
-        ("running exited:3 exited:3", [RESTART_FAILED, ""]),
+        ("running exited:3 exited:3", [NoticeCode.RESTART_FAILED, ""]),
         ("running exited:143 exited:143", [""]),
-        ("running crash running running running running running", [RESTART_FAILED, ""]),
+        ("running crash running running running running running", [NoticeCode.RESTART_FAILED, ""]),
         (
             "running crash restarting change restarting running running",
-            [RESTART_FAILED, UNPROVEN, RESTARTING, UNPROVEN, ""],
+            [
+                NoticeCode.RESTART_FAILED,
+                NoticeCode.UNPROVEN,
+                NoticeCode.RESTARTING,
+                NoticeCode.UNPROVEN,
+                "",
+            ],
         ),
-        ("exited:3 change exited:3 exited:3", [RESTART_FAILED, UNPROVEN, ""]),
+        ("exited:3 change exited:3 exited:3", [NoticeCode.RESTART_FAILED, NoticeCode.UNPROVEN, ""]),
     ],
 )
 async def test_agent_reports_whether_a_container_keeps_running_after_a_restart(
@@ -452,7 +457,11 @@ async def test_agent_reports_whether_a_container_keeps_running_after_a_restart(
         containers.notify([VOLUME])
         await note_notice()  # the one that goes with the ack
     await note_notice()
-    assert [notice for notice, _ in groupby(seen)] == [RESTARTING, UNPROVEN, *expected]
+    assert [notice for notice, _ in groupby(seen)] == [
+        NoticeCode.RESTARTING,
+        NoticeCode.UNPROVEN,
+        *expected,
+    ]
 
 
 async def test_container_started_after_its_secret_files_arrived_is_not_restarted(node) -> None:

@@ -25,4 +25,4 @@ def test_unlock_is_not_advised_if_a_manager_runs_but_takes_no_session():
     """A manager responds in this way while it migrates its store."""
     advice = explain_after(InvalidStatus(Response(503, "Service Unavailable", Headers())))
     assert "unlock" not in advice
-    assert advice.endswith("see `strongroom status`")
+    assert "see `strongroom status`" in advice
