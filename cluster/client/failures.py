@@ -115,7 +115,7 @@ def _with_notes(error: Exception, message: str) -> str:
     notes = getattr(error, "__notes__", ())
     if isinstance(error, _MISTAKES) and person_reads_errors():
         # The id finds a request in the manager's log, which says no more about a user's mistake.
-        notes = [note for note in notes if not note.startswith("request ")]
+        notes = [note for note in notes if note != error.request_note]
     return f"{message} ({'; '.join(notes)})" if notes else message
 
 

@@ -24,7 +24,7 @@ from strongroom.cluster.dispatcher.sessions import DECISIONS
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.node_envelope import Recipient
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Unavailable
+from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, Reason, Unavailable
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
@@ -89,8 +89,8 @@ class Issue:
         refusals = delivery.find_refusals(view, delivery.Path.ISSUE, node_id, caller)
         # This one refusal is explained: the service is on the node, and its files are in a volume.
         for service_id, refusal in refusals.items():
-            if refusal.reason == delivery.ONLY_VOLUMES and _has_name(view, service_id, service):
-                raise PermissionDenied(delivery.ONLY_VOLUMES)
+            if refusal.is_for_signing and _has_name(view, service_id, service):
+                raise PermissionDenied(refusal.reason, reason=Reason.SIGNING_POLICY)
         skipped = (
             {*refusals, *_list_other_services(view, node_id, service)} if view.faults else refusals
         )

@@ -125,8 +125,8 @@ def _connect_first(
                         "a connection to a manager needs TLS; give a TLS context"
                     )
                 handshakes.start(endpoint, context, min(wait.left_s(), CONNECT_TIMEOUT_S))
-            except OSError as error:
-                handshakes.failures[endpoint] = error
+            except OSError as failed:
+                handshakes.failures[endpoint] = failed
             if connected := handshakes.wait(HEAD_START_S, endpoint):
                 return connected
         if connected := handshakes.wait(float("inf")):
@@ -140,12 +140,22 @@ def _connect_first(
         if context and not context.check_hostname and certificate_dates.is_out_of_time(failure):
             failures[-1] += f": {certificate_dates.fetch_dates(endpoint, context)}"
             is_out_of_time = True
-    raise errors.Unreachable(
+    error = errors.Unreachable(
         "; ".join(failures) or "no address given",
         certificate_dates.CLOCK_ADVICE if is_out_of_time else LOCKED_ADVICE,
         is_untrusted=is_untrusted,
         is_out_of_time=is_out_of_time,
     )
+    if any(map(is_misconfigured, handshakes.failures.values())):
+        error.reason = errors.Reason.MISCONFIGURED
+    raise error
+
+
+def is_misconfigured(error: OSError) -> bool:
+    """Return whether a connection failed because of TLS or of a name that does not exist."""
+    if isinstance(error, socket.gaierror):
+        return error.errno == socket.EAI_NONAME
+    return isinstance(error, ssl.SSLError)
 
 
 def _connect_locally(path: str, wait: Deadline) -> socket.socket:

@@ -8,7 +8,7 @@ Discovery 1.0, RFC 6749.
 import re
 import socket
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
@@ -16,7 +16,7 @@ import msgspec
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki.ca_files import tls_context
 from strongroom.cluster.protocol import https_client
-from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Reason, Unavailable
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 MAX_RESPONSE_BYTES: Final = 256 * 1024
@@ -25,13 +25,6 @@ _HTTPS_PORT: Final = 443
 _OK: Final = 200
 _WELL_KNOWN: Final = "/.well-known/openid-configuration"
 _TEXT: Final = re.compile(r"[!-~]{1,500}")
-_PERMANENT: Final = re.compile(
-    r"does not verify|\[SSL|not known|too large|not (an )?HTTP|status 4|must read|malformed"
-)
-"""Matches the messages of HTTPS errors that a retry cannot fix.
-
-Examples are an untrusted certificate, an unknown host, a malformed response and a bad proxy URL.
-"""
 
 
 class Provider(msgspec.Struct, frozen=True):
@@ -102,29 +95,29 @@ class Web:
         # Some providers' firewalls refuse requests without a user agent.
         headers = {"host": host, "user-agent": "strongroom", **headers}
         wait = https_client.Deadline(TIMEOUT_S, self._clock.monotonic_s)
-        reasons: list[str] = []
+        failures: list[_Failure] = []
         try:
-            with self._connect(address, wait, reasons) as connection:
+            with self._connect(address, wait, failures) as connection:
                 response = https_client.exchange_over(connection, method, path, headers, body, wait)
                 return response.status, _read_limited_body(response)
         except TimeoutError:
-            reasons.append(f"{host}: no answer in time")
+            failures.append(_Failure(f"{host}: no answer in time", lasts=False))
         except ClusterError as error:
-            reasons.append(https_client.cause_of(error))
-        why = ", ".join(reasons)
+            failures.append(_Failure(https_client.cause_of(error), _lasts(error)))
+        why = ", ".join(failure.text for failure in failures)
         advice = "check the URL and --ca-file of `strongroom sign-on set`"
-        if _PERMANENT.search(why):
+        if any(failure.lasts for failure in failures):
             raise Unavailable(f"the identity provider cannot be used ({why}); {advice}")
         raise Unavailable(
             f"the identity provider does not answer ({why}); try again later, or {advice}"
         )
 
     def _connect(
-        self, address: str, wait: https_client.Deadline, reasons: list[str]
+        self, address: str, wait: https_client.Deadline, failures: list[_Failure]
     ) -> socket.socket:
         """Open a TLS connection to `address`, through the HTTPS proxy if one is configured.
 
-        If the proxy fails, its error is appended to `reasons` and a direct connection is tried.
+        If the proxy fails, its error is appended to `failures` and a direct connection is tried.
         """
         # urllib takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.proxy import find_proxy, open_tunnel
@@ -135,8 +128,18 @@ class Web:
                 return open_tunnel(proxy, address, context, https_client.CONNECT_TIMEOUT_S)
             except Unavailable as error:
                 # A proxy that is set for the internet often cannot reach an internal provider.
-                reasons.append(f"through HTTPS_PROXY: {error.message}")
+                failures.append(_Failure(f"through HTTPS_PROXY: {error.message}", _lasts(error)))
         return https_client.connect_any([address], context, None, wait)[0]
+
+
+class _Failure(NamedTuple):
+    text: str
+    lasts: bool
+
+
+def _lasts(error: ClusterError) -> bool:
+    """Return whether a retry cannot help, as with an untrusted certificate or a bad proxy URL."""
+    return not error.retryable or error.reason is Reason.MISCONFIGURED
 
 
 def https_target(url: str) -> tuple[str, str, str]:
@@ -171,7 +174,7 @@ def _read_limited_body(response: https_client.LineStream) -> bytes:
     for chunk in response.chunks():
         body += chunk
         if len(body) > MAX_RESPONSE_BYTES:
-            raise Unavailable("its answer is too large")
+            raise Unavailable("its answer is too large", reason=Reason.MISCONFIGURED)
     return bytes(body)
 
 

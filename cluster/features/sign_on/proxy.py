@@ -13,7 +13,8 @@ from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies_environment, proxy_bypass
 
 from strongroom.cluster.protocol.addresses import Address
-from strongroom.cluster.protocol.errors import Unavailable
+from strongroom.cluster.protocol.errors import Reason, Unavailable
+from strongroom.cluster.protocol.https_client import is_misconfigured
 
 _HTTP_PORT: Final = 80
 _STATUS: Final = re.compile(r"Tunnel connection failed: (\d{3})")
@@ -39,18 +40,21 @@ def open_tunnel(
         connection.connect()
         return context.wrap_socket(connection.sock, server_hostname=host)
     except ssl.SSLCertVerificationError as error:
-        reason = f"the certificate does not verify ({error.verify_message})"
+        why, lasts = f"the certificate does not verify ({error.verify_message})", True
     except OSError as error:
         refused = _STATUS.match(str(error))
-        reason = f"status {refused[1]}" if refused else error.strerror or "no answer in time"
+        why = f"status {refused[1]}" if refused else error.strerror or "no answer in time"
+        lasts = refused[1].startswith("4") if refused else is_misconfigured(error)
     except HTTPException, UnicodeError:
-        reason = "it is not an HTTP proxy"
+        why, lasts = "it is not an HTTP proxy", True
     connection.close()
-    raise Unavailable(reason)
+    raise Unavailable(why, reason=Reason.MISCONFIGURED if lasts else None)
 
 
 def _read_proxy(proxy: str, timeout_s: float) -> tuple[HTTPConnection, dict[str, str]]:
-    malformed = Unavailable("it must read http://[USER:PASSWORD@]HOST[:PORT]")
+    malformed = Unavailable(
+        "it must read http://[USER:PASSWORD@]HOST[:PORT]", reason=Reason.MISCONFIGURED
+    )
     try:
         parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
         if parts.scheme != "http" or not parts.hostname:

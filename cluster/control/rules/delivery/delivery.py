@@ -126,6 +126,8 @@ class Refusal(NamedTuple):
     reason: str
     keeps_files: bool = False
     """True if the node keeps the task and its existing files, False if they are removed."""
+    is_for_signing: bool = False
+    """Whether an image signing policy is the cause."""
 
 
 class Rule(ABC):
@@ -137,6 +139,7 @@ class Rule(ABC):
 
     keeps_files = False
     """Whether a refused node retains its task and the files that it already has."""
+    is_for_signing = False
     exempt: tuple[Path, ...] = ()
     """The purposes, such as `Path.REPORT`, for which this rule is skipped."""
 
@@ -159,7 +162,7 @@ class _Evicted(Rule):
     exempt = (Path.REPORT,)
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
-        return "" if node.revoked_at is None else f"node {node.name} was evicted"
+        return "" if node.revoked_at is None else f"node {node.name} was removed"
 
     def may_refuse(self, view: View, node: NodeRecord, agent: AgentFacts) -> bool:
         return node.revoked_at is not None
@@ -223,6 +226,8 @@ class _Signed(Rule):
     of such a service.
     """
 
+    is_for_signing = True
+
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.has_policy is not False and path is Path.ISSUE:
             return ONLY_VOLUMES
@@ -242,6 +247,8 @@ class _LostPolicy(Rule):
     manager that it is connected to. That manager then delivers the service only if the agent can
     verify images. No other manager knows of the policy.
     """
+
+    is_for_signing = True
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.name not in agent.lost_policies or agent.checks_images:
@@ -402,7 +409,7 @@ def _find_first_refusal(
 ) -> Refusal | None:
     for rule in rules:
         if path not in rule.exempt and (reason := rule.explain(path, needs, node, agent)):
-            return Refusal(reason, rule.keeps_files)
+            return Refusal(reason, rule.keeps_files, rule.is_for_signing)
     return None
 
 
