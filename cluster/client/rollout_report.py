@@ -19,11 +19,19 @@ _OVER: Final = frozenset({"done", "gone", "back"})
 def is_rollback(rollout: Rollout) -> bool:
     """Return whether a rollout takes a secret back to an older version.
 
-    This includes going back before the newer version has reached all tasks.
+    This includes going back before the newer version has reached all tasks. For the rollouts of
+    0.9.0, which have no mark, the versions' numbers decide.
     """
+    if rollout.get("is_rollback"):
+        return True
     if rollout.get("what") != "rotate" or "before" not in rollout:
         return False
     return rollout["before"] is None or rollout["before"] > (rollout.get("version") or 0)
+
+
+def get_own_state(rollout: Rollout) -> str:
+    """Return a rollout's state without regard to programs that crashed after its end."""
+    return rollout.get("ended_as") or rollout["state"]
 
 
 def describe_reach(progress: RolloutProgress) -> str:

@@ -16,6 +16,8 @@ class State(StrEnum):
     LACKS_ROOM = auto()
     CERTIFICATE_INVALID = auto()
     NOT_RUN = auto()
+    NODE_UNRESPONSIVE = auto()
+    """The agent has a session, but acknowledges nothing, so its last report may be outdated."""
     WAITS_FOR_FILES = auto()
     STARTING = auto()
     HEALTHY = auto()
@@ -68,6 +70,22 @@ class Failure(StrEnum):
 PROGRAM_FAILURES: Final = frozenset({Failure.RESTART_FAILED, Failure.UNHEALTHY})
 """The failures of a task that has got its files."""
 TIMEOUTS: Final = frozenset({Failure.NO_FILES, Failure.NO_HEALTH, Failure.STILL_RESTARTING})
+
+
+class Stop(StrEnum):
+    """One part of the reason why a rollout is paused, was rolled back, or is incomplete."""
+
+    PAUSED_BY_OPERATOR = auto()
+    TAKEN_BACK_BY_OPERATOR = auto()
+    TASKS_FAILED = auto()
+    STOPPED_BY_OTHERS = auto()
+    """None of the failed tasks belongs to the secret's owner, who may overrule them."""
+    LEFT_BEHIND = auto()
+    ROLLBACK_FAILED = auto()
+    NOT_BACK = auto()
+    CANNOT_ROLL_BACK = auto()
+    UNRECOGNISED = auto()
+    """A text of an earlier release, which may be about any team's service."""
 
 
 LEAST_LOADED: Final = "the least loaded node that fits"

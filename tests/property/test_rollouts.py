@@ -239,7 +239,7 @@ def test_unhealthy_task_stops_rollout_and_rollback_restores_all_nodes(
             fleet.now_s += 1000.0
             fleet.step()
             assert _released(fleet.rollout) == _released(seen)
-            fleet.rollout = begin_rollback(fleet.rollout, "by hand", fleet.now_s)
+            fleet.rollout = begin_rollback(fleet.rollout, (), fleet.now_s)
         if fleet.rollout.finished_at is not None:
             break
         for node in fleet.nodes:

@@ -106,9 +106,12 @@ class Blame:
 
     def _fetch_state(self, rollout: Rollout, name: str, task: Task) -> str:
         with suppress(NotFound):
-            for target in self._fetch_progress(rollout["id"])["targets"]:
+            progress = self._fetch_progress(rollout["id"])
+            for target in progress["targets"]:
                 if (target["service"], target["node"]) == (name, task["node"]):
-                    return target["state"]
+                    # A crash after a rollout's end has paused nothing.
+                    is_late = progress.get("ended_as") == "finished" and target["state"] == "failed"
+                    return "done" if is_late else target["state"]
         return ""
 
 

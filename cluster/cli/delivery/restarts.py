@@ -13,7 +13,7 @@ from typing import Final
 
 from strongroom.cluster.client.connection import PAUSE_S, Connection
 from strongroom.cluster.client.output import waiting_for, warn
-from strongroom.cluster.client.rollout_report import list_doubts
+from strongroom.cluster.client.rollout_report import get_own_state, list_doubts
 from strongroom.cluster.protocol.api.rollouts import DoubtedTask, RolloutProgress, inspect_rollout
 from strongroom.cluster.protocol.api.services import list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
@@ -58,11 +58,16 @@ class RestartWatch:
                 progress.pop("not_notified", None)
                 return list(self._fetch_again(progress["doubts"]))
             progress.pop("not_notified", None)
-            if "not_notified" in latest:
-                progress["not_notified"] = latest["not_notified"]
+            progress.pop("reason_codes", None)
+            progress.pop("ended_as", None)
+            progress.update(latest)
             return latest.get("doubts", [])
 
-        if "doubts" in progress and progress["state"] in {"finished", "rolled_back", "running"}:
+        if "doubts" in progress and get_own_state(progress) in {
+            "finished",
+            "rolled_back",
+            "running",
+        }:
             progress["doubts"] = self.wait(progress["doubts"], fetch)
 
     def wait(

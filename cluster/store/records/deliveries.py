@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.ids import (
     ServiceId,
     VersionNumber,
 )
-from strongroom.cluster.protocol.task_states import Failure
+from strongroom.cluster.protocol.task_states import Failure, Stop
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.services import ServiceSpec, UpdatePolicy
 
@@ -325,6 +325,27 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
         return self.held_version or self.held_spec
 
 
+class NamedTask(msgspec.Struct, frozen=True, array_like=True):
+    """A task in a `StopCause`, with the names and the error that it had at that time."""
+
+    service_id: ServiceId
+    service: str
+    node: str
+    error: str = ""
+    failure: Failure | None = None
+
+
+class StopCause(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One part of the reason why a rollout has stopped; see `rollouts.causes`."""
+
+    code: Stop
+    tasks: tuple[NamedTask, ...] = ()
+    more: int = 0
+    """The number of further tasks, which are not named."""
+    detail: str = ""
+    """An operator's name, or why a rollback is refused. Every reader of the rollout sees it."""
+
+
 class EarlierSpec(msgspec.Struct, frozen=True):
     """A previous spec of a service, which tasks use until the rollout reaches them."""
 
@@ -353,7 +374,10 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     superseded_by: RolloutId | None = None
     state: RolloutState = RolloutState.RUNNING
     reason: str = ""
-    """Why the rollout is paused, was rolled back, or is incomplete."""
+    """Why the rollout is paused, was rolled back, or is incomplete: the text of `causes`.
+
+    It may name any team's service, so it is only for the log, admins and auditors.
+    """
     policy: UpdatePolicy | None = None
     """The update policy. If None, all tasks get the change at once, and health is ignored."""
     before_version: VersionNumber | None = None
@@ -382,6 +406,13 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     changes_files: bool | None = None
     """Whether an update gives the tasks other files; None if that was not recorded."""
+    causes: tuple[StopCause, ...] = ()
+    is_rollback: bool = False
+    """Whether the rollout takes a secret back to an earlier value, whatever its number is."""
+
+    def has_cause(self, code: Stop) -> bool:
+        """Return whether `code` is among the reasons why the rollout has stopped."""
+        return any(cause.code is code for cause in self.causes)
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):

@@ -220,6 +220,8 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Why the task was placed on this node, for `service ps`."""
     renewed_in: str = ""
     """The latest step of a CA rotation during which the task got a certificate."""
+    replaces: NodeId | None = None
+    """The node whose task this one replaces, if that task ended because the node was down."""
 
 
 def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
@@ -227,7 +229,13 @@ def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
     return TaskId(f"{service_id}.{node_id}")
 
 
-def new_task(service_id: ServiceId, node_id: NodeId, now_s: float, reason: str) -> TaskRecord:
+def new_task(
+    service_id: ServiceId,
+    node_id: NodeId,
+    now_s: float,
+    reason: str,
+    replaces: NodeId | None = None,
+) -> TaskRecord:
     """Return the record for a new task of a service on a node."""
     return TaskRecord(
         id=task_id(service_id, node_id),
@@ -236,6 +244,7 @@ def new_task(service_id: ServiceId, node_id: NodeId, now_s: float, reason: str) 
         state=TaskState.RUNNING,
         created_at=now_s,
         reason=reason,
+        replaces=replaces,
     )
 
 
@@ -343,24 +352,26 @@ class EndedState(StrEnum):
 class FormerTaskState(StrEnum):
     """Whether a node still needs the files of a task that ended while the node was down.
 
-    Each value is the end of a sentence in `EndedTask.reason`. For example, "node n1 is down" means
-    `ABSENT`. These sentences are stored, so the values must never change. Source: ADR 0030.
+    Source: ADR 0030.
     """
 
-    ABSENT = "is down"
-    RUNNING = "was down, and keeps the files for a running program"
-    UNKNOWN = "was down, and keeps files that a program may use"
-    TAKEN_OVER = "was down, and a program on another node has taken over"
-    CLOSED = "was down"
+    ABSENT = "absent"
+    RUNNING = "running"
+    UNKNOWN = "unknown"
+    TAKEN_OVER = "taken_over"
+    CLOSED = "closed"
 
     def reason(self, node_name: str) -> str:
         """Return the `EndedTask.reason` text for this state, such as "node n1 is down"."""
-        return f"node {node_name} {self.value}"
+        return f"node {node_name} {_FORMER_TASK_TEXTS[self]}"
 
 
-_OPEN = {
-    state.value: state
-    for state in (FormerTaskState.ABSENT, FormerTaskState.RUNNING, FormerTaskState.UNKNOWN)
+_FORMER_TASK_TEXTS = {
+    FormerTaskState.ABSENT: "is down",
+    FormerTaskState.RUNNING: "was down, and keeps the files for a running program",
+    FormerTaskState.UNKNOWN: "was down, and keeps files that a program may use",
+    FormerTaskState.TAKEN_OVER: "was down, and a program on another node has taken over",
+    FormerTaskState.CLOSED: "was down",
 }
 
 
@@ -376,18 +387,15 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     reason: str
     unwell: bool = False
     """Whether the task ended because its health check failed for too long on the node."""
-
-    @property
-    def files_state(self) -> FormerTaskState | None:
-        """Why the node may still need this ended task's files, or None if it does not need them."""
-        return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
+    files_state: FormerTaskState | None = None
+    """Why the node may still need this ended task's files, or None if it does not need them."""
 
     def with_files_state(self, state: FormerTaskState) -> EndedTask:
-        """Return a copy of this ended task with `state` as the state of its files.
-
-        The state is stored as a sentence in `reason`, such as "node n1 is down".
-        """
-        return msgspec.structs.replace(self, reason=state.reason(self.node_name))
+        """Return a copy of this ended task with `state` as the state of its files."""
+        is_over = state in {FormerTaskState.TAKEN_OVER, FormerTaskState.CLOSED}
+        return msgspec.structs.replace(
+            self, reason=state.reason(self.node_name), files_state=None if is_over else state
+        )
 
 
 class TaskHistoryRecord(Record, frozen=True, kw_only=True):

@@ -87,8 +87,9 @@ def test_step_that_was_stored_after_the_crash_only_warns_when_repeated(prepare, 
 def test_status_advises_undoing_an_update_that_crashed_before_a_rotation(prepare):
     trial = deploy(prepare, "unchecked")
     crash_with(trial, STEPS["adds"])
-    for _ in range(2):
-        done = trial.run("secret rotate web-v new")
+    (trial.shell.home / "other").write_text("other")
+    for value in ("new", "other"):
+        done = trial.run(f"secret rotate web-v {value}")
         assert done.code == 6
         assert "secret rollback" not in done.stderr
     findings = json.loads(trial.run("status --format json").stdout)["findings"]

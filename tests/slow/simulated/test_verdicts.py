@@ -11,6 +11,7 @@ import time
 
 import pytest
 
+from strongroom.cluster.client.rollout_report import is_rollback
 from strongroom.cluster.control.rules.rollouts import rollouts
 from tests.harness.clusters.running import wait_until
 from tests.harness.clusters.verdicts import CHANGES, ROWS, fetch_metrics, monitoring_agrees
@@ -42,6 +43,35 @@ def test_cli_and_metrics_report_whether_a_rollout_broke_the_application(prepare,
     trial = prepare(row)
     trial.judge()
     assert monitoring_agrees(trial.cluster, trial.shell)
+    newest, *earlier = (rollout["state"] for rollout in trial.shell.json("rollout", "ls"))
+    if trial.done.code == 6:
+        assert newest in {"failed", "paused"}
+    assert "failed" not in earlier
+
+
+def test_rollback_is_listed_as_failed_only_while_its_crash_lasts(prepare):
+    trial = prepare("secret-rollback crash unchecked")
+    assert trial.run(CHANGES["secret-rollback"]).code == 6
+    trial.run_ok("service update web --label-add restarts=nothing")
+    update, rollback, *_ = trial.shell.json("rollout", "ls")
+    assert (update["state"], rollback["state"]) == ("finished", "failed")
+    assert rollback["reason"] == "web on n1: the program failed after its restart"
+    shown = trial.shell.json("rollout", "inspect", rollback["id"])
+    assert [task["state"] for task in shown["targets"]] == ["failed"]
+    assert trial.run(f"rollout wait {rollback['id']}").code == 6
+    trial.program.crashes_with = lambda _value: False
+    time.sleep(45)
+    assert {rollout["state"] for rollout in trial.shell.json("rollout", "ls")} == {"finished"}
+    trial.run_ok(f"rollout wait {rollback['id']}")
+
+
+def test_rollback_to_a_higher_version_number_is_listed_as_a_rollback(prepare):
+    trial = prepare("secret-rollback none unchecked")
+    for _ in range(2):
+        trial.run_ok(CHANGES["secret-rollback"])
+    listed = [found for found in trial.shell.json("rollout", "ls") if found["what"] == "rotate"]
+    kinds = [(rollout["version"], is_rollback(rollout)) for rollout in listed]
+    assert kinds == [(2, True), (1, True), (2, False)]
 
 
 def time_command(trial, line):

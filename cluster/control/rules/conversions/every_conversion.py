@@ -11,9 +11,11 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.conversions import (
+    former_tasks,
     leaked_versions,
     old_retention,
     parked_rights,
+    rollout_reasons,
     rollout_targets,
     task_notices,
     unlisted_revocations,
@@ -38,6 +40,9 @@ CONVERSIONS: Final = (
     Conversion("memberships that await admission are converted", parked_rights.find_teams),
     Conversion("keys that await admission are converted", parked_rights.find_keys),
     Conversion("the tasks of rollouts are converted", rollout_targets.find_changes),
+    Conversion("the reasons of rollouts are converted", rollout_reasons.find_changes),
+    Conversion("tasks that moved off a node are converted", former_tasks.find_histories),
+    Conversion("tasks that replace those are converted", former_tasks.find_replacements),
     Conversion("the notices of tasks are converted", task_notices.find_changes),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
     Conversion("secrets that kept one earlier value keep ten", old_retention.find_changes),

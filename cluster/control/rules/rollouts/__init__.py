@@ -11,5 +11,6 @@ group of tasks, waits for their reports, and then continues, pauses or rolls bac
     windows        advances a large rollout without re-evaluating all of its tasks
     waits          says what an unfinished rollout waits for
     outcomes       says whether programs survive a change that is delivered
+    causes         records why a rollout has stopped, and puts that into words
     visibility     hides the errors of services that an operator cannot see
 """

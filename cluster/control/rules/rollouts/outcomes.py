@@ -2,8 +2,8 @@
 
 Most rollouts end as soon as the files are in place, because a rollback or an urgent revocation must
 not wait for a program. But a restarted program may crash seconds later, and whoever made the change
-needs to hear of that. So responses add the present verdicts on the rollout's tasks. Nothing of this
-is stored, and no rollout depends on it.
+needs to hear of that. So responses add the present verdicts on the rollout's tasks, and show the
+rollout as failed while its crash lasts. Nothing of this is stored, and no rollout depends on it.
 
 Source: docs/design/internals.md#watching-a-restart.
 """
@@ -11,15 +11,25 @@ Source: docs/design/internals.md#watching-a-restart.
 from collections.abc import Iterator
 from operator import attrgetter
 
+import msgspec
+
 from strongroom.cluster.control.policy import hook_of
-from strongroom.cluster.control.rules.rollouts import rollbacks
+from strongroom.cluster.control.rules.rollouts import causes, rollbacks
+from strongroom.cluster.control.rules.rollouts.rollouts import facts_of
 from strongroom.cluster.control.rules.secrets import last_good, versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.control.rules.secrets.version_uptake import has_failed_earlier, is_routine
 from strongroom.cluster.control.rules.services.specs import identify_files
 from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.ids import VersionNumber
-from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.task_states import (
+    RESTART_UNDER_WAY,
+    Doubt,
+    Failure,
+    NoticeCode,
+    Stop,
+)
 from strongroom.cluster.store.records.deliveries import (
     RolloutRecord,
     RolloutState,
@@ -64,6 +74,61 @@ def list_doubts(view: View, rollout: RolloutRecord) -> Iterator[tuple[RolloutTar
             view, rollout, target
         ):
             yield target, doubt
+
+
+def with_crashes(view: View, rollout: RolloutRecord) -> RolloutRecord:
+    """Return a rollout as it is shown: as failed, if it ended well but has crashed a program."""
+    if rollout.state not in {RolloutState.FINISHED, RolloutState.ROLLED_BACK}:
+        return rollout
+    crashed = {
+        target: msgspec.structs.replace(
+            target, state=TargetState.FAILED, error=RESTART_FAILED, failure=Failure.RESTART_FAILED
+        )
+        for target in _list_crashed(view, rollout)
+    }
+    if not crashed:
+        return rollout
+    code = Stop.TASKS_FAILED if rollout.state is RolloutState.FINISHED else Stop.ROLLBACK_FAILED
+    why = causes.of_tasks(code, [*crashed.values()], facts_of(view))
+    return msgspec.structs.replace(
+        causes.with_more(rollout, RolloutState.FAILED, why),
+        targets=tuple(crashed.get(target, target) for target in rollout.targets),
+    )
+
+
+def _list_crashed(view: View, rollout: RolloutRecord) -> list[RolloutTarget]:
+    """Return the tasks whose programs have crashed with the files that `rollout` gave them.
+
+    A task also has the files of many earlier changes, with which it may have worked. So only its
+    last change of files counts, and the change with which it failed first.
+    """
+    reported = tuple(
+        target
+        for target in rollout.targets
+        if (status := view.task_statuses.get_intact(task_id(target.service_id, target.node_id)))
+        if NoticeCode.RESTART_FAILED in status.record.notice_codes
+    )
+    if not reported:
+        return []  # the usual case, which must be quick
+    services = {target.service_id for target in reported}
+    blamed = {
+        service.record.id
+        for service in view.services.intact(frozenset(services))
+        if (suspect := find_suspect(view, service.record)) and suspect.id == rollout.id
+    }
+    changed_since = {
+        (target.service_id, target.node_id)
+        for later in (stored.record for stored in view.rollouts.intact())
+        if later.started_at > rollout.started_at
+        for target in later.targets
+        if target.service_id in services and _changed_files(view, later, target)
+    }
+    return [
+        target
+        for target, doubt in list_doubts(view, msgspec.structs.replace(rollout, targets=reported))
+        if doubt is Doubt.RESTART_FAILED
+        if target.service_id in blamed or (target.service_id, target.node_id) not in changed_since
+    ]
 
 
 def _changed_files(view: View, rollout: RolloutRecord, target: RolloutTarget) -> bool:

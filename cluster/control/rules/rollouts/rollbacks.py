@@ -9,6 +9,7 @@ destroyed, so an operator can still make it primary. No rollout returns to a lea
 version (`secrets.leaks`).
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -39,7 +40,7 @@ _EXPOSED: Final = "that would return to a version that an evicted node had"
 def begin(
     view: View,
     stored: Stored[deliveries.RolloutRecord],
-    reason: str,
+    why: Sequence[deliveries.StopCause],
     now_s: float,
     request_id: str = "",
 ) -> list[Step]:
@@ -56,7 +57,7 @@ def begin(
         _check_before_version(secret.record, rollout, is_automatic=not request_id)
     elif not request_id and _restores_exposed(view, rollout):
         raise Conflict(_EXPOSED)
-    after = progress.begin_rollback(rollout, reason, now_s)
+    after = progress.begin_rollback(rollout, why, now_s)
     if rollout.what is deliveries.RolloutKind.ROTATE:
         return [Replace(stored, after), *_restore_version(view, rollout, now_s, request_id)]
     return _restore_spec(view, stored, after, now_s, request_id)

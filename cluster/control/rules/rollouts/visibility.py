@@ -1,4 +1,4 @@
-"""Redacts a rollout's error messages about services that are hidden from the reader. Pure.
+"""Redacts what a rollout says about services that are hidden from the reader. Pure.
 
 Whoever may see a secret may see its rollouts, but not always every service that uses the secret.
 The agent's error for a hidden service is free text: it can name the service's other secrets, its
@@ -7,46 +7,49 @@ The reader still learns on which node a task failed, and whether a health check 
 
     stored   billing on n1: cannot render app.conf: secret stripe has no value for ...
     shown    another team's service on n1: its agent reports an error
+
+Only ids and codes decide. The stored text of the reason is never shown to such a reader, who gets
+one that is made from the redacted causes.
 """
 
-import re
-from collections.abc import Collection
+from collections.abc import Callable
 from typing import Final
 
-from strongroom.cluster.control.rules.secrets.ownership import STOPPED_BY_OTHERS
-from strongroom.cluster.protocol.notices import FAILURE_SENTENCES, UNHEALTHY, read_failure
-from strongroom.cluster.protocol.task_states import Failure
+import msgspec
+
+from strongroom.cluster.protocol.ids import ServiceId
+from strongroom.cluster.protocol.notices import FAILURE_SENTENCES, UNHEALTHY
+from strongroom.cluster.protocol.task_states import Failure, Stop
+from strongroom.cluster.store.records import deliveries
 
 _GENERIC: Final = {**FAILURE_SENTENCES, Failure.UNHEALTHY: UNHEALTHY}
 
-# A reason is stored as one text, in which "; " separates the parts and may also occur inside an
-# error. So an error lasts until a part begins in one of the ways in which managers begin one.
-_FAILURE: Final = r"((?:the way back failed: )?([a-z0-9-]+) on (?:{nodes}): )(.*)"
-_OTHER_PART: Final = re.compile(
-    rf"and \d+ more$|left behind: |not back yet: |it cannot be rolled back: |{STOPPED_BY_OTHERS}$"
-)
 
-
-def hide_error(error: str) -> str:
+def hide_error(task: deliveries.RolloutTarget | deliveries.NamedTask) -> str:
     """Return a task's error message, with any free text from the agent made generic."""
-    return error and _GENERIC.get(read_failure(error), "its agent reports an error")
+    failure = task.failure or Failure.FILES_FAILED
+    return task.error and _GENERIC.get(failure, "its agent reports an error")
 
 
-def hide_errors_in(reason: str, visible_services: Collection[str], nodes: str) -> str:
-    """Redact `reason`, the message that says why a rollout stopped.
+def redact_causes(
+    rollout: deliveries.RolloutRecord, may_see: Callable[[ServiceId], bool], *, is_owner: bool
+) -> list[deliveries.StopCause]:
+    """Return a rollout's causes, without the names and errors of the services that are hidden.
 
-    Agents' error texts are hidden for all services except `visible_services`. `nodes` is a regular
-    expression that matches the names of the rollout's nodes.
+    Only the secret's owner can overrule another team's service, so nobody else is told how.
     """
-    failure_part = re.compile(_FAILURE.format(nodes=nodes), re.DOTALL)
-    shown = []
-    is_hiding = False
-    for part in reason.split("; "):
-        if failure := failure_part.fullmatch(part):
-            task, service, error = failure.groups()
-            is_hiding = service not in visible_services
-            shown.append(task + hide_error(error) if is_hiding else part)
-        elif _OTHER_PART.match(part) or not is_hiding:
-            is_hiding = False
-            shown.append(part)
-    return "; ".join(shown)
+
+    def redact(task: deliveries.NamedTask) -> deliveries.NamedTask:
+        if may_see(task.service_id):
+            return task
+        return msgspec.structs.replace(
+            task, service="another team's service", error=hide_error(task)
+        )
+
+    if rollout.reason and not rollout.causes:
+        return [deliveries.StopCause(Stop.UNRECOGNISED)]
+    return [
+        msgspec.structs.replace(cause, tasks=tuple(map(redact, cause.tasks)))
+        for cause in rollout.causes
+        if is_owner or cause.code is not Stop.STOPPED_BY_OTHERS
+    ]

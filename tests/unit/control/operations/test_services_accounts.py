@@ -73,7 +73,7 @@ async def test_rolling_back_or_recreating_a_service_does_not_restore_its_removed
     )
     (rollout,) = (stored for stored in lab.view.rollouts.values() if stored.record.held_specs)
     assert rollout.record.held_specs[0].spec.account == "postgres"
-    service = rollbacks.begin(lab.view, rollout, "it failed", 0.0)[-1]
+    service = rollbacks.begin(lab.view, rollout, (), 0.0)[-1]
     assert isinstance(service, Replace)
     assert isinstance(service.record, ServiceRecord)
     assert service.record.spec.account == ""

@@ -32,7 +32,7 @@ async def list_doubts(lab, principal, *, owner_decides=False):
     rollouts = RolloutStatus(lab.requests)
     progress = rollouts.inspect(principal, response.body["rollout"])
     rollouts.add_wait(principal, progress)
-    assert progress["state"] == "finished"
+    assert progress.get("ended_as", progress["state"]) == "finished"
     return progress.get("doubts", [])
 
 

@@ -11,13 +11,21 @@ from strongroom.cluster.control.rules.rollouts import visibility
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
 from strongroom.cluster.features.events.operations import Events
 from strongroom.cluster.manager.reporting import object_findings
+from strongroom.cluster.manager.storage.upgrading import upgrade_store
 from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.notices import NO_FILES
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.task_states import NoticeCode
+from strongroom.cluster.store.records.deliveries import (
+    RolloutKind,
+    RolloutRecord,
+    RolloutState,
+    RolloutTarget,
+)
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.services import FailureAction, TaskVolume, task_id
+from strongroom.cluster.store.steps import Create, Write
 from tests.unit.control.lab import ADMIN, AUDITOR
 from tests.unit.control.rules.owners import BLUE, RED, add_teams
 from tests.unit.features.events.reading import read_events
@@ -108,33 +116,85 @@ async def test_without_redaction_a_rollout_reveals_the_names_of_another_teams_ob
     rollout_id = await fail_rotation(lab, *CASES["files, paused"])
     blue = lab.principal(Kind.OPERATOR, "ann", "1")
     assert CANARY not in read_rollouts(lab, blue, rollout_id)
-    monkeypatch.setattr(visibility, "hide_error", lambda error: error)
+    monkeypatch.setattr(visibility, "hide_error", lambda task: task.error)
     assert CANARY in read_rollouts(lab, blue, rollout_id)
 
 
-HIDDEN = "its agent reports an error"
+OTHER = "another team's service"
+HIDDEN = f"{OTHER} on n1: its agent reports an error"
+REST = "further details are shown only to admins and auditors"
 OVERRULE = describe_overruling("db")
 
 
+def read_reasons(lab, principal, rollout_id):
+    status = RolloutStatus(lab.requests)
+    listed = (found for found in status.list(principal)["rollouts"] if found["id"] == rollout_id)
+    return {status.inspect(principal, rollout_id)["reason"], next(listed)["reason"]}
+
+
+@pytest.mark.threat("T-207")
+@pytest.mark.parametrize("words", ["left behind: ", "it cannot be rolled back: ", "pay on n1: "])
+async def test_agents_error_that_resembles_a_managers_sentence_is_hidden_too(lab, words):
+    settings, _ = CASES["files, paused"]
+    rollout_id = await fail_rotation(lab, settings, {"error": f"no value; {words}{CANARY}"})
+    blue = lab.principal(Kind.OPERATOR, "ann", "1")
+    assert read_reasons(lab, blue, rollout_id) == {f"{HIDDEN}; {OVERRULE}"}
+
+
+async def store_old_reason(lab, reason):
+    """Store a rollout of team blue's secret as 0.9.0 did. Blue has `pay`, and red has `trial`."""
+    await add_teams(lab)
+    await lab.create_secret("db", **BLUE)
+    node = await lab.join("n1")
+    services = [await lab.create_service("trial", "db", labels=RED)]
+    services.append(await lab.create_service("pay", "db", labels=BLUE))
+    rollout = RolloutRecord(
+        id="old",
+        what=RolloutKind.ROTATE,
+        name="db",
+        secret_id=lab.view.secret_by_name("db").record.id,
+        targets=tuple(RolloutTarget(service.record.id, node) for service in services),
+        started_at=1.0,
+        started_by="ann",
+        finished_at=2.0,
+        state=RolloutState.FAILED,
+        reason=reason,
+    )
+    await lab.store.commit(Write((Create(rollout),)))
+
+
+@pytest.mark.threat("T-207")
 @pytest.mark.parametrize(
     ("stored", "shown"),
     [
-        ("paused by ann", "paused by ann"),
-        (f"pay on n1: {TEXT}", f"pay on n1: {TEXT}"),
-        (f"trial on n1: {TEXT}; pay on n2: a; b", f"trial on n1: {HIDDEN}; pay on n2: a; b"),
-        (f"trial on n1: {TEXT}\nmore; and 2 more", f"trial on n1: {HIDDEN}; and 2 more"),
-        (f"trial on n1: unhealthy: {TEXT}; {OVERRULE}", f"trial on n1: unhealthy; {OVERRULE}"),
-        (f"trial on n1: {NO_FILES}; left behind: pay on n2",) * 2,
+        ("paused by ann",) * 2,
+        ("taken back by ann; not back yet: pay on n1, and 2 more",) * 2,
+        ("pay on n1: unhealthy: refused",) * 2,
+        (f"trial on n1: {TEXT}; pay on n1: a", f"{HIDDEN}; pay on n1: a; {REST}"),
+        (f"trial on n1: {CANARY}\nmore; and 2 more", f"{HIDDEN}; and 2 more"),
+        (f"trial on n1: unhealthy: {CANARY}; {OVERRULE}", f"{OTHER} on n1: unhealthy; {OVERRULE}"),
         (
-            f"pay on n1: a; the way back failed: trial on n1: {TEXT}; not back yet: pay on n2",
-            f"pay on n1: a; the way back failed: trial on n1: {HIDDEN}; not back yet: pay on n2",
+            f"trial on n1: {NO_FILES}; left behind: pay on n1, trial on n1",
+            f"{OTHER} on n1: {NO_FILES}; left behind: pay on n1, {OTHER} on n1",
         ),
         (
-            f"trial on n1: {TEXT}; it cannot be rolled back: a; b",
-            f"trial on n1: {HIDDEN}; it cannot be rolled back: a; b",
+            f"pay on n1: a; the way back failed: trial on n1: {CANARY}",
+            f"pay on n1: a; the way back failed: {HIDDEN}",
         ),
-        (f"trial on n1: a; {CANARY} on {CANARY}: b", f"trial on n1: {HIDDEN}"),
+        (f"trial on n1: a; it cannot be rolled back: {CANARY}", f"{HIDDEN}; {REST}"),
+        (f"trial on n1: a; left behind: {CANARY}", f"{HIDDEN}; {REST}"),
+        (f"trial on n1: a; paused by {CANARY}", f"{HIDDEN}; {REST}"),
+        (f"removed-{CANARY} on n1: {TEXT}", REST),
+        (f"a wording that no release had: {CANARY}", REST),
     ],
 )
-def test_hiding_agent_errors_in_a_rollout_failure_message_keeps_the_rest_of_the_text(stored, shown):
-    assert visibility.hide_errors_in(stored, {"pay"}, "n1|n2") == shown
+async def test_other_teams_see_only_the_recognised_parts_of_an_old_reason(lab, stored, shown):
+    await store_old_reason(lab, stored)
+    blue = lab.principal(Kind.OPERATOR, "ann", "1")
+    assert read_reasons(lab, blue, "old") == {REST}
+    await upgrade_store(lab.store, "m1", lab.clock.now_s())
+    converted = lab.view.rollouts["old"]
+    assert read_reasons(lab, blue, "old") == {shown}
+    assert read_reasons(lab, ADMIN, "old") == {stored}
+    await upgrade_store(lab.store, "m1", lab.clock.now_s())
+    assert lab.view.rollouts["old"] is converted

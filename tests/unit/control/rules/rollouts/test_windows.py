@@ -152,7 +152,7 @@ class RandomRollout:
             lambda: self.view.publish(1, self.view.drop(Kind.TEAM, "blue")),
         ]
         if rollout.policy is not None and rollout.state is RolloutState.RUNNING:
-            rare += [lambda: self.put(begin_rollback(rollout, "by hand", self.now_s))]
+            rare += [lambda: self.put(begin_rollback(rollout, (), self.now_s))]
         if rollout.state is RolloutState.PAUSED:
             again = [released(t, self.now_s) if t.state is failed else t for t in rollout.targets]
             resumed = replace(rollout, state=RolloutState.RUNNING, targets=tuple(again))
