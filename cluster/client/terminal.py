@@ -45,14 +45,16 @@ _STATES: Final = {
     Tone.WARN: "drain joining paused pause pending released retiring rolled rolling "
     "staged starting unknown waiting",
     Tone.BAD: "damaged down evicted expired exposed failed failing locked must refused revoked "
-    "unhealthy unreachable",
+    "unhealthy unreachable unresponsive",
 }
 _TONES: Final = {state: tone for tone, states in _STATES.items() for state in states.split()}
 
 
 def tone_of(state: str) -> Tone:
     """Return the colour for a state such as "ready" or "failed", mostly by its first word."""
-    if state.endswith((" failed", " down", " notified")):  # such as "restart failed"
+    if state.endswith(
+        (" failed", " down", " unresponsive", " notified")
+    ):  # such as "restart failed"
         return Tone.BAD
     return _TONES.get(re.split("[ ,:_]", state, maxsplit=1)[0], Tone.PLAIN)
 

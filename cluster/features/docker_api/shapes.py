@@ -77,7 +77,7 @@ def node(response: Node) -> api.DockerNode:
         "UpdatedAt": response["state_since"] or response["created_at"],
         "Spec": spec,
         "Description": _description(response["name"], response["agent_version"]),
-        "Status": {"State": response["state"], "Addr": _host(response["address"])},
+        "Status": {"State": _node_state(response["state"]), "Addr": _host(response["address"])},
     }
 
 
@@ -103,6 +103,11 @@ def manager(response: Manager, version: str) -> api.DockerNode:
     }
 
 
+def _node_state(state: str) -> str:
+    """Return the nearest of the node states that Docker knows."""
+    return {"unresponsive": "unknown", "evicted": "down", "removed": "down"}.get(state, state)
+
+
 def node_of_task(response: Task) -> api.DockerNode:
     """Describe a task's node in Docker's format, with only the node's id, name and state."""
     return {
@@ -112,7 +117,7 @@ def node_of_task(response: Task) -> api.DockerNode:
         "UpdatedAt": None,
         "Spec": {"Labels": {}, "Role": "worker", "Availability": ""},
         "Description": _description(response["node"], ""),
-        "Status": {"State": response["node_state"], "Addr": ""},
+        "Status": {"State": _node_state(response["node_state"]), "Addr": ""},
     }
 
 

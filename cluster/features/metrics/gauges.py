@@ -33,7 +33,7 @@ from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
 from strongroom.cluster.store.records.kinds import Kind
-from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.members import UNRESPONSIVE, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.view import ViewChange
@@ -181,13 +181,13 @@ class Gauges:
     def _members(self) -> Iterator[Gauge]:
         view = self.store.view
         states = Counter(
-            status.record.state if status else NodeState.UNKNOWN
+            status.record.shown_state if status else NodeState.UNKNOWN.value
             for node in view.nodes.values()
             if node.record.revoked_at is None
             for status in [view.node_statuses.get(node.record.id)]
         )
-        nodes = {state.value: float(states[state]) for state in NodeState}
-        yield Gauge("strongroom_nodes", "Nodes by state, without evicted ones.", nodes, "state")
+        nodes = {str(state): float(states[state]) for state in (*NodeState, UNRESPONSIVE)}
+        yield Gauge("strongroom_nodes", "Nodes by state, without removed ones.", nodes, "state")
         yield _make_gauge("services", "Services.", len(view.services))
         rollouts = Counter(
             rollout.record.state.value

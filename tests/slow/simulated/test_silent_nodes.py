@@ -58,6 +58,11 @@ def test_status_reports_a_node_that_stops_acknowledging_secret_deliveries(
     with cluster.members.isolated("n1"):
         cluster.ok("POST", "/v1/secrets/key/versions", b"third")
         wait_until(is_named, "status names the node")
-        assert cluster.node("n1")["state"] == "ready"
+        wait_until(lambda: cluster.node("n1")["state"] != "ready", "the mark is stored")
+        assert cluster.node("n1")["state"] == "unresponsive"
+        (task,) = cluster.ok("GET", "/v1/services/pay/tasks")["tasks"]
+        assert (task["node_state"], task["state"]) == ("unresponsive", "node_unresponsive")
+        assert cluster.ok("GET", "/v1/services/pay")["tasks_failing"] == 1
     wait_until(lambda: not is_named(), "the finding ends")
+    wait_until(lambda: cluster.node("n1")["state"] == "ready", "the node is ready again")
     large.await_file(agent, "pay", "key", b"third")

@@ -137,17 +137,14 @@ def live_numbers(secret: secrets.VersionedRecord) -> set[ids.VersionNumber]:
 
 
 def node_state(view: View, node_id: ids.NodeId) -> str:
-    """Return a node's state: "ready", "down", "unknown", "evicted" or "removed".
-
-    "removed" means that the store has no record of the node.
-    """
+    """Return a node's state: "ready", "unresponsive", "down", "unknown", "evicted" or "removed"."""
     node = view.nodes.get(node_id)
     if node is None:
         return REMOVED
     if node.record.revoked_at is not None:
-        return EVICTED
+        return EVICTED if node.record.is_evicted else REMOVED
     status = view.node_statuses.get(node_id)
-    return (status.record.state if status is not None else NodeState.UNKNOWN).value
+    return status.record.shown_state if status is not None else NodeState.UNKNOWN.value
 
 
 def held_versions(

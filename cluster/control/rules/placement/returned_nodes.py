@@ -131,10 +131,9 @@ def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecor
     tasks = [stored.record for stored in view.tasks_of_service(ServiceId(former.service.id))]
     if former.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
         return tasks
-    reason = task_history.in_place_of(
-        ended.node_name, ended.with_files_state(services.FormerTaskState.ABSENT).reason
-    )
-    named = [task for task in tasks if task.reason == reason and task.created_at >= ended.since]
+    named = [
+        task for task in tasks if task.replaces == ended.node_id and task.created_at >= ended.since
+    ]
     return named or [task for task in tasks if task.created_at >= ended.ended_at]
 
 

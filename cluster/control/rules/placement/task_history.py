@@ -12,12 +12,12 @@ from typing import Final
 
 import msgspec
 
+from strongroom.cluster.control.rules.delivery.receipts import node_state
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.services import Task
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.task_states import LEAST_LOADED
 from strongroom.cluster.store.records import services
-from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
@@ -47,6 +47,8 @@ class Ending:
     reason: str
     state: services.EndedState = services.EndedState.SHUTDOWN
     unhealthy: bool = False
+    is_node_down: bool = False
+    """Whether the task ends because its node is down, so that its program may still be running."""
 
 
 def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterator[Step]:
@@ -168,16 +170,16 @@ def _make_ended_task(view: View, ending: Ending, now_s: float) -> services.Ended
         ended_at=now_s,
         reason=ending.reason,
         unwell=ending.unhealthy,
+        files_state=services.FormerTaskState.ABSENT if ending.is_node_down else None,
     )
 
 
 def _ended_task_response(view: View, ended: services.EndedTask) -> Task:
     """Convert an ended task to an API row with the same fields as a running task's row."""
-    presence = view.node_statuses.get(ended.node_id)
     return {
         "node": ended.node_name or ended.node_id,
         "node_id": ended.node_id,
-        "node_state": (presence.record.state if presence else NodeState.UNKNOWN).value,
+        "node_state": node_state(view, ended.node_id),
         "desired_state": ended.state.value,
         "reason": ended.reason,
         "since": iso_time(ended.ended_at),

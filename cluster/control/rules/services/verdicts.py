@@ -16,7 +16,7 @@ from strongroom.cluster.control.rules.secrets.conditions import find_doubt
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.task_states import Doubt, NoticeCode, State
-from strongroom.cluster.store.records.members import NodeState
+from strongroom.cluster.store.records.members import UNRESPONSIVE, NodeState
 from strongroom.cluster.store.records.services import Health, TaskRecord, TaskStatusRecord
 from strongroom.cluster.store.view import View
 
@@ -62,11 +62,12 @@ def judge(
     *,
     withheld: str = "",
     is_behind: bool = False,
+    is_hung: bool = False,
 ) -> Verdict:
     """Return the verdict on a task, given its agent's last report and its service's check.
 
     `withheld` says why the managers refuse to deliver its files. `is_behind` says that newer files
-    are on their way.
+    are on their way. `is_hung` says that its agent does not acknowledge them.
     """
     report = status or _NO_REPORT
     # Nobody runs the check of a node that is down, so its last result says nothing.
@@ -84,6 +85,8 @@ def judge(
         state = State.NODE_DOWN if node is NodeState.DOWN else State.NODE_UNKNOWN
     elif problems:
         state = problems[0].state
+    elif is_hung:
+        state = State.NODE_UNRESPONSIVE
     elif status is None or is_behind:
         state = State.WAITS_FOR_FILES
     elif doubt is Doubt.RESTARTING:
@@ -142,6 +145,7 @@ def judge_task(
         presence.record.state if presence else NodeState.UNKNOWN,
         withheld=withheld,
         is_behind=is_behind,
+        is_hung=presence is not None and presence.record.shown_state == UNRESPONSIVE,
     )
 
 

@@ -160,7 +160,7 @@ async def test_report_of_secrets_a_node_received_survives_its_eviction_and_delet
     await lab.evict(node_id)
     response = await lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["id"] == node_id
-    assert response["state"] == "evicted"
+    assert response["state"] == "removed"
     assert response["evicted_at"] is not None
     assert response["versions"] == 2
     assert response["live"] == 2
@@ -253,7 +253,7 @@ async def test_secret_still_counts_as_exposed_after_the_node_claims_to_have_wipe
     assert response["live"] == 2, "what a node reports does not make a version safe"
 
 
-async def test_secret_where_command_shows_down_and_evicted_nodes(lab: DispatchLab) -> None:
+async def test_secret_where_command_shows_down_and_removed_nodes(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.set_node_state(node_id, NodeState.DOWN)
@@ -261,7 +261,7 @@ async def test_secret_where_command_shows_down_and_evicted_nodes(lab: DispatchLa
     assert row["node_state"] == "down"
     await lab.evict(node_id)
     (row,) = get_receipts(await lab.exposure.where(AUDITOR, "db"))
-    assert row["node_state"] == "evicted"
+    assert row["node_state"] == "removed"
 
 
 async def test_deployer_may_ask_which_nodes_received_a_secret_only_for_their_own_secrets(

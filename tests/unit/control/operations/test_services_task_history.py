@@ -5,8 +5,10 @@ from datetime import timedelta
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.operations.nodes import Evictions
 from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import (
@@ -82,10 +84,27 @@ async def test_task_history_names_the_violated_constraint(lab: ControlLab) -> No
     assert list_ended_tasks(lab) == [("n1", "shutdown", "node n1 does not satisfy node.name==n2")]
 
 
-async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> None:
+async def test_node_is_shown_as_evicted_only_after_an_eviction(lab: ControlLab) -> None:
+    def read_ended() -> tuple[str, str]:
+        row = lab.services.list_tasks(AUDITOR, "web")["ended"][0]
+        return row["node_state"], row["reason"]
+
+    evictions = Evictions(lab.requests, lab.nodes)
     await deploy_with_spare_node(lab)
     await lab.nodes.remove(lab.context(), "n1")
-    why = f"node n1 was evicted by {ADMIN.name}"
+    assert read_ended() == ("removed", f"node n1 was removed by {ADMIN.name}")
+    node_id = lab.services.list_tasks(AUDITOR, "web")["ended"][0]["node_id"]
+    await evictions.evict(lab.context(), node_id, Eviction())
+    assert read_ended()[0] == "evicted"
+    await lab.run_rounds(lab.duty())
+    await evictions.evict(lab.context(), "n2", Eviction())
+    assert read_ended() == ("evicted", f"node n2 was evicted by {ADMIN.name}")
+
+
+async def test_removal_appears_in_task_history_immediately(lab: ControlLab) -> None:
+    await deploy_with_spare_node(lab)
+    await lab.nodes.remove(lab.context(), "n1")
+    why = f"node n1 was removed by {ADMIN.name}"
     assert list_ended_tasks(lab) == [("n1", "shutdown", why)]
     await lab.run_rounds(lab.duty())
     assert lab.get_placed_nodes("web") == {"n2"}
@@ -97,7 +116,7 @@ async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> 
     assert list_ended_tasks(lab)[0][:2] == ("n2", "orphaned")
 
 
-async def test_each_task_of_an_evicted_node_appears_once_in_the_task_history(lab: ControlLab):
+async def test_each_task_of_a_removed_node_appears_once_in_the_task_history(lab: ControlLab):
     await lab.join("n1")
     for number in range(35):
         await lab.create_service(f"s{number}", uid=22_000 + number)
@@ -107,7 +126,7 @@ async def test_each_task_of_an_evicted_node_appears_once_in_the_task_history(lab
     assert len(lab.view.tasks) == 0
     histories = [list_ended_tasks(lab, f"s{number}") for number in range(35)]
     assert {len(rows) for rows in histories} == {1}
-    assert all("n1 was evicted" in str(rows[0][2]) for rows in histories)
+    assert all("n1 was removed" in str(rows[0][2]) for rows in histories)
 
 
 async def test_task_history_gives_scaling_down_as_the_reason(lab: ControlLab) -> None:
