@@ -37,7 +37,10 @@ def write_loss(view: View, stored: Stored[NodeStatusRecord], by: str, now_s: flo
     is_in_row = _is_flapping(before) or not _is_quiet(before, now_s)
     losses = before.losses + 1 if is_in_row else 1
     after = replace(before, state=NodeState.DOWN, since=now_s, lost_at=now_s, losses=losses)
-    if losses > FLAPPING_LOSSES:
+    node = view.nodes.get_intact(before.id)
+    # A removed node's entry would appear in the history of the next node with its name.
+    is_removed = node is not None and node.record.revoked_at is not None
+    if is_removed or losses > FLAPPING_LOSSES:
         return Write((Replace(stored, after),))
     detail = ""
     if losses == FLAPPING_LOSSES:

@@ -7,6 +7,7 @@ import pytest
 
 from strongroom.cluster.control.node_outages import QUIET_S
 from strongroom.cluster.protocol.api.audit import read_audit, verify_audit
+from strongroom.cluster.protocol.api.nodes import remove_node
 from tests.harness.simulation.cluster import Cluster, simulate
 
 DOWN, READY = "node.down", "node.ready"
@@ -71,5 +72,16 @@ def test_flapping_node_counts_as_down_until_it_has_settled(seed: int, last_outag
         assert "7 more outages" in settled["detail"]
         await interrupt(cluster, for_s=30)
         assert (await list_actions(cluster))[6:] == [DOWN, READY]
+
+    simulate(story, seed, managers=1, agents=1)
+
+
+def test_end_of_a_removed_node_is_not_taken_for_the_loss_of_its_successor(seed: int) -> None:
+    async def story(cluster: Cluster) -> None:
+        await cluster.send(remove_node("n1"))
+        await cluster.stop_agent("n1")
+        await cluster.add_node("n1")
+        await asyncio.sleep(60)
+        assert await list_actions(cluster) == []
 
     simulate(story, seed, managers=1, agents=1)
