@@ -6,7 +6,7 @@ from fastapi import FastAPI
 
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.api.router import operation_of
-from tests.harness.components.applications import build_mocked_applications
+from tests.harness.components.applications import build_mocked_applications, build_mocked_local_api
 
 UNDECLARED = {
     # path: why it has no declaration
@@ -42,7 +42,10 @@ def test_http_route_without_an_api_declaration_is_detected() -> None:
 def test_every_declared_api_operation_is_served_on_its_declared_port_or_socket() -> None:
     served = {
         (listener, operation_of(route))
-        for listener, application in build_mocked_applications().items()
+        for listener, application in (
+            *build_mocked_applications().items(),
+            ("admin", build_mocked_local_api()),
+        )
         for route in application.routes
     }
     assert [

@@ -11,6 +11,7 @@ from pathlib import Path
 
 OUTSIDE_CLUSTER = {"agent": "agent", "lab": "lab", "tools": "tools"}
 WITHOUT_A_MODULE = {
+    "tests/unit/lab/test_small_cluster_hooks.py": "tests packaging/small-cluster/hook_steps.py",
     "tests/unit/tools/test_workflow.py": "compares the hosted workflow with tests/long.mk",
 }
 

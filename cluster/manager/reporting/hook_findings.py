@@ -5,6 +5,8 @@ one records in the store which credentials lie on its disk.
 """
 
 import asyncio
+import shlex
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,13 +16,14 @@ import msgspec
 
 from strongroom.cluster.control import policy
 from strongroom.cluster.control.requests import Decision, InternalDecision, Requests
-from strongroom.cluster.control.rules import stored_hooks
 from strongroom.cluster.control.rules.findings import about, unhealthy, weak
+from strongroom.cluster.hook.description import SUFFIX
 from strongroom.cluster.hook.directory import list_credential_files
 from strongroom.cluster.protocol import errors
-from strongroom.cluster.protocol.api.status import Finding
+from strongroom.cluster.protocol.api.status import Finding, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.protocol.machine_fixes import fix_on
 from strongroom.cluster.protocol.printable import quote_as_text
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.kinds import Kind
@@ -28,6 +31,7 @@ from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 
 POLL_S: Final = 5.0
+_CLUSTER: Final = about("cluster")
 
 
 async def record_credential_files(
@@ -58,30 +62,39 @@ def findings(
     """Yield the findings about hooks. `directory` belongs to this manager, `own_id`."""
     if not policy.sees_all(principal) and principal.role is not policy.Role.LOCAL_ROOT:
         return
-    for stored in view.hooks.intact():
-        if reason := stored_hooks.explain_wait(view, stored.record.id):
-            yield unhealthy(Code.HOOK_WAITS, reason, about("cluster"))
-    managers = (stored.record for stored in view.managers.intact())
-    for manager in sorted(managers, key=lambda manager: manager.name):
+    for hook in (stored.record for stored in view.hooks.intact() if stored.record.is_exposed):
+        problem = f"hook {hook.id} waits, because its credentials were in the stolen store"
+        waits = unhealthy(Code.HOOK_WAITS, problem, _CLUSTER)
+        yield waits | {"fixes": [_add_hook(hook.id + SUFFIX, [view.managers[own_id].record.name])]}
+    holders = defaultdict(list)
+    for manager in (stored.record for stored in view.managers.intact()):
         if manager.state is ManagerState.ACTIVE:
             files = _list_files(directory) if manager.id == own_id else manager.hook_files
-            for file, description in files.items():
-                yield weak(
-                    Code.HOOK_PASSWORD_ON_DISK,
-                    f"manager {manager.name} has a hook's credential on its disk, in {file}",
-                    about("cluster"),
-                    step=_advise(description),
-                )
+            for file_and_description in files.items():
+                holders[file_and_description].append(manager.name)
+    for (file, description), names in sorted(holders.items()):
+        yield _report_file(view, file, description, sorted(names))
 
 
-def _advise(description: str) -> str:
+def _report_file(view: View, file: str, description: str, managers: list[str]) -> Finding:
+    problem = f"a hook's credential lies unencrypted in {file} on {', '.join(managers)}"
+    finding = weak(Code.HOOK_PASSWORD_ON_DISK, problem, _CLUSTER)
     if not description:
-        return "if no program of yours reads it, change that password, and erase the file"
-    return (
-        "give the hook's user a new password or key, and as root on a manager, store it with "
-        f'`strongroom hook add {description}` (password_file = "-" asks for it). Then erase both '
-        "files; see docs/how-to/hooks.md#move-a-hook-into-the-store"
+        when = "If no program of yours reads it, erase it"
+    elif view.hooks.get_intact(description.removesuffix(SUFFIX)):
+        when = f"Delete {description}, which the stored hook overrides, and erase the file"
+    else:
+        return finding | {"fixes": [_add_hook(description, managers[:1])]}
+    erase = fix_on("manager", managers, when, shlex.join(("shred", "-u", file)))
+    return finding | {"fixes": [erase]}
+
+
+def _add_hook(description: str, managers: list[str]) -> Fix:
+    when = (
+        'Give the hook\'s user a new password or key, write password_file = "-" in a copy of '
+        f"{description}, and store that"
     )
+    return fix_on("manager", managers, when, shlex.join(("strongroom", "hook", "add", description)))
 
 
 def _list_files(directory: Path | None) -> dict[str, str]:

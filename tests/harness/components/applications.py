@@ -38,10 +38,21 @@ def build_applications(cases: UseCases, **given) -> Applications:
     return Applications(**parts | given)
 
 
+def _build_on_mocks() -> Applications:
+    cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
+    return build_applications(cases)
+
+
+def build_mocked_local_api() -> FastAPI:
+    """Return the application for the admin socket's paths below `/v1`, built on mocks."""
+    local = _build_on_mocks().create_local_api()
+    local.load_deferred()
+    return local
+
+
 def build_mocked_applications() -> dict[str, FastAPI]:
     """Return each listener's FastAPI application, built on mocks for inspecting its routes."""
-    cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
-    applications = build_applications(cases)
+    applications = _build_on_mocks()
     admin_routers = (routes_admin.routes, *FEATURES.admin_routes)
     listeners = {
         "api": applications.create_api(),

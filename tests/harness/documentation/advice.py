@@ -10,7 +10,7 @@ _ONLY_SHOWS = re.compile(
     r"strongroom (status|backup lost$|backup rights ls|key unlock ls|sign-on test"
     r"|\w+ (ls|ps|inspect|versions|rotation)\b)"
 )
-_ON_A_MANAGER = re.compile(r"strongroom (unlock|store) |.* --admin-socket $")
+_ON_A_MANAGER = re.compile(r"strongroom (unlock|store|hook add) |.* --admin-socket $")
 
 
 def list_findings(shell, code):

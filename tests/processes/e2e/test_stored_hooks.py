@@ -6,8 +6,10 @@ import threading
 
 import pytest
 
+from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.documentation.advice import Advice
 from tests.harness.servers.database import HOOK_PASSWORD, write_hook_config
 from tests.harness.servers.postgresql import run_postgresql
 from tests.processes.e2e.restoring import admit_node
@@ -35,9 +37,13 @@ def list_fields(server):
     return {"type": "postgresql", "address": address, "user": "strongroom", "account": "web"}
 
 
-def add_hook(shell, server, manager, password=PASSWORD):
+def describe_hook(shell, server):
     fields = {**list_fields(server), "secret": "db-password", "password_file": "-"}
     (shell.home / "db.toml").write_text("".join(f'{k} = "{v}"\n' for k, v in fields.items()))
+
+
+def add_hook(shell, server, manager, password=PASSWORD):
+    describe_hook(shell, server)
     socket = str(manager.admin_socket)
     return shell.run("hook", "add", "db.toml", "--admin-socket", socket, stdin=password + b"\n")
 
@@ -147,7 +153,7 @@ def test_hook_is_not_stored_unless_it_works_on_every_manager(server):
         assert "postgresql-client" in lacking.stderr
         assert admin.json("hook", "ls") == []
         attempts = wait_until(lambda: admin.ok("audit", "query", "--action", "hook.add"), "a log")
-        assert "denied" in attempts
+        assert "REFUSED" in attempts
         assert "allowed" not in attempts
 
 
@@ -159,19 +165,18 @@ def test_stored_hook_takes_over_from_files_which_status_names_until_they_are_gon
         cluster.manager_flags = ("--hook-directory", str(directory))
         cluster.join_manager(cluster.add_manager())
 
-        def list_reported():
-            findings = first.admin("GET", "/v1/status").body["findings"]
-            return [one["problem"] for one in findings if one["code"] == "hook_password_on_disk"]
-
-        expected = [f"manager m2 has a hook's credential on its disk, in {directory}/db.password"]
-        wait_until(lambda: list_reported() == expected, "the other manager names the file")
+        # The manager that responds has no such directory.
+        advice = Advice(admin, Code.HOOK_PASSWORD_ON_DISK, first)
+        local = ("status", "--admin-socket", str(first.admin_socket))
+        wait_until(lambda: f"{directory}/db.password on m2" in admin.run(*local).stdout, "named")
         set_password(server, "a new one")
-        assert add_hook(admin, server, first, b"a new one").code == 0
+        describe_hook(admin, server)
+        advice.follow(b"a new one")
         admin.ok("hook", "test", "db")  # m2 would fail with its file
-        assert list_reported() == expected
-        (directory / "db.toml").unlink()
-        (directory / "db.password").unlink()
-        wait_until(lambda: not list_reported(), "the file is no longer named")
+        (erase,) = Advice(admin, Code.HOOK_PASSWORD_ON_DISK).commands
+        assert admin.run_program("sh", "-c", erase).code == 0
+        advice.wait_until_gone()
+        assert find_password(directory) == []
 
 
 @pytest.mark.threat("T-247")
@@ -193,13 +198,14 @@ def test_after_a_theft_a_stored_hook_waits_for_a_new_password(server):
         start = len(server.log)
         restored.ok("secret", "rotate", "db-password", "--generate", "--detach")
         assert "after a theft" in restored.refused(1, "hook", "test", "db")
-        assert "hook_waits" in {one["code"] for one in restored.json("status")["findings"]}
+        advice = Advice(restored, Code.HOOK_WAITS, new)
         same = add_hook(restored, server, new)
         assert same.code == 1
         assert "has this password too" in same.stderr
         assert "strongroom" not in server.log[start:]
 
         set_password(server, "a new one")
-        assert add_hook(restored, server, new, b"a new one").code == 0
+        advice.follow(b"a new one")
+        advice.wait_until_gone()
         wait_until(lambda: stolen not in server.query(roles), "the stolen password is revoked")
         assert server.query(roles)
