@@ -24,8 +24,8 @@ run as `local-root`, whose rights are defined in `cluster.control.policy`.
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import quote
@@ -101,8 +101,6 @@ RESERVED_WAITING: Final = 64
 """How many of the slots for concurrent long polls are reserved for admins."""
 BRIEF_S: Final = 2.0
 """How long a request that must also work without a majority waits at the barrier."""
-PROMPT_S: Final = 0.25
-"""How long a write that skipped the barrier may take before the majority is asked after all."""
 _UNCONFIRMED: Final = (
     "no majority of managers is reachable, and this manager's own data are too old to answer you; "
     "as root on a manager, run `strongroom status --admin-socket`"
@@ -264,7 +262,7 @@ class Edge:
         """Return the context of an admin's write without waiting, or None for any other caller.
 
         Use it only for a write whose transaction compares all that it reads, and run that write
-        through `unless_cut_off`. If it is refused, repeat it with `context`, because the refusal
+        inside `unless_cut_off`. If it is refused, repeat it with `context`, because the refusal
         may rest on an outdated view.
         """
         if self.store.majority.is_in_doubt:
@@ -276,31 +274,13 @@ class Edge:
                 return replace(await self._build_context(request, principal), skips_barrier=True)
         return None
 
-    async def unless_cut_off[T](self, request: Request, write: Awaitable[T]) -> T:
-        """Return the result of a write that skipped the barrier, unless no majority responds.
+    def unless_cut_off(self) -> AbstractAsyncContextManager[None]:
+        """Return a block for a write that skipped the barrier; it ends when a barrier would.
 
-        A manager that has just been cut off would wait long for its transaction. So beside a slow
-        write, it asks the majority. If that fails, OutcomeUnknown sends the client to another one.
+        A manager that has just been cut off would wait long for its transaction. The block raises
+        OutcomeUnknown instead, so that the client repeats the write at another manager.
         """
-
-        async def watch() -> None:
-            await asyncio.sleep(PROMPT_S)
-            try:
-                if self._has_other_managers():
-                    await self.store.engine.barrier()  # the store's could queue behind another
-            except errors.ClusterError:
-                self._name_other_managers(request)
-                limit.reschedule(0)
-
-        try:
-            async with asyncio.timeout(None) as limit:
-                watching = asyncio.create_task(watch(), name="late-barrier")
-                try:
-                    return await write
-                finally:
-                    watching.cancel()
-        except TimeoutError:
-            raise errors.OutcomeUnknown from None
+        return self.store.majority.expected() if self._has_other_managers() else nullcontext()
 
     async def _build_context(self, request: Request, principal: Principal) -> RequestContext:
         sent_id = request.headers.get(REQUEST_ID_HEADER)

@@ -24,7 +24,7 @@ from typing import Final
 import structlog
 
 from strongroom.cluster.engine.interface import ReplicatedEngine
-from strongroom.cluster.protocol.errors import ClusterError, NoQuorum
+from strongroom.cluster.protocol.errors import ClusterError, NoQuorum, OutcomeUnknown
 
 log = structlog.get_logger(__name__)
 
@@ -39,6 +39,8 @@ CUT_OFF_WITH_LEADER_S: Final = 30.0
 """The longer limit that replaces `CUT_OFF_S` while the manager's etcd still has a leader."""
 SILENT_S: Final = 6.0
 """The limit if etcd does not even list its members, for which it needs no other member."""
+EXPECTED_S: Final = 5.0
+"""How long a write that skipped the barrier waits for a silent majority: as long as a barrier."""
 RETRY_S: Final = 0.1
 
 
@@ -50,6 +52,7 @@ class Majority:
         self._reached.set()
         self._lost = asyncio.Event()
         self._blocks: set[asyncio.Timeout] = set()
+        self._expecting: set[asyncio.Timeout] = set()
         self.is_in_doubt = False
         """Whether the majority's confirmation is overdue, which is known long before `is_lost`."""
 
@@ -71,30 +74,27 @@ class Majority:
             log.warning("store.majority_lost")
         self._lost.set()
         self._reached.clear()
-        while self._blocks:
-            self._blocks.pop().reschedule(0)
+        _interrupt(self._blocks)
 
     def check(self) -> None:
         """Raise NoQuorum if this manager is cut off from the majority."""
         if self.is_lost:
             raise NoQuorum
 
-    @contextlib.asynccontextmanager
-    async def required(self) -> AsyncIterator[None]:
+    def record_unconfirmed(self, unconfirmed_s: float) -> None:
+        """Set for how long the majority has confirmed no read."""
+        self.is_in_doubt = unconfirmed_s > TICK_S
+        if unconfirmed_s >= EXPECTED_S:
+            _interrupt(self._expecting)
+
+    def required(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Interrupt the `async with` block with NoQuorum if this manager loses the majority."""
         self.check()
-        # A timeout without a deadline. `record` gives it one in the past, which cancels the block.
-        block = asyncio.timeout(None)
-        try:
-            async with block:
-                self._blocks.add(block)
-                yield
-        except TimeoutError:
-            if block.expired():
-                raise NoQuorum from None
-            raise
-        finally:
-            self._blocks.discard(block)
+        return _interruptible(self._blocks, NoQuorum)
+
+    def expected(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Interrupt a write with OutcomeUnknown if the majority is silent for `EXPECTED_S`."""
+        return _interruptible(self._expecting, OutcomeUnknown)
 
     async def wait_until_lost(self) -> None:
         """Wait until this manager is cut off from the majority."""
@@ -103,6 +103,30 @@ class Majority:
     async def wait_until_reached(self) -> None:
         """Wait until this manager reaches a majority."""
         await self._reached.wait()
+
+
+@contextlib.asynccontextmanager
+async def _interruptible(
+    blocks: set[asyncio.Timeout], error: type[ClusterError]
+) -> AsyncIterator[None]:
+    """Add the `async with` block to `blocks`, and raise `error` if it is interrupted."""
+    # A timeout without a deadline. `_interrupt` gives it one in the past, which cancels the block.
+    block = asyncio.timeout(None)
+    try:
+        async with block:
+            blocks.add(block)
+            yield
+    except TimeoutError:
+        if block.expired():
+            raise error from None
+        raise
+    finally:
+        blocks.discard(block)
+
+
+def _interrupt(blocks: set[asyncio.Timeout]) -> None:
+    while blocks:
+        blocks.pop().reschedule(0)
 
 
 class MajorityWatch:
@@ -134,7 +158,7 @@ class MajorityWatch:
         self._unconfirmed_s += TICK_S
         self._leaderless_s += TICK_S
         self._silent_s += TICK_S
-        self._majority.is_in_doubt = self._unconfirmed_s > TICK_S
+        self._majority.record_unconfirmed(self._unconfirmed_s)
         if self._silent_s >= SILENT_S:
             self._on_silence()
         limit_s = CUT_OFF_S if self._leaderless_s >= LEADERLESS_S else CUT_OFF_WITH_LEADER_S
@@ -149,7 +173,7 @@ class MajorityWatch:
                 await asyncio.sleep(RETRY_S)
                 continue
             self._unconfirmed_s = self._leaderless_s = self._silent_s = 0.0
-            self._majority.is_in_doubt = False
+            self._majority.record_unconfirmed(0.0)
             if self._majority.is_lost:
                 log.info("store.majority_reached")
                 self._majority.record(is_lost=False)

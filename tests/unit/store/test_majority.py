@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from strongroom.cluster.engine import etcd, etcd_membership
-from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
+from strongroom.cluster.protocol.errors import NoQuorum, OutcomeUnknown, Unavailable
 from strongroom.cluster.store import majority
 from strongroom.cluster.store.majority import Majority, MajorityWatch
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
@@ -124,3 +124,19 @@ def test_storage_engine_is_reported_unresponsive_only_if_it_responds_to_nothing(
 
     with asyncio.Runner(loop_factory=SkippingLoop) as runner:
         assert runner.run(is_silent()) == (leader is None)
+
+
+def test_write_that_expects_the_majority_ends_long_before_the_majority_counts_as_lost() -> None:
+    async def write() -> None:
+        state = Majority()
+        watch = asyncio.create_task(MajorityWatch(QuorumlessEngine(""), state, lambda: None).run())
+        assert not state.is_in_doubt
+        with pytest.raises(OutcomeUnknown):
+            async with state.expected():
+                await asyncio.sleep(majority.EXPECTED_S + 0.5)
+        assert state.is_in_doubt
+        assert not state.is_lost
+        watch.cancel()
+
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
+        runner.run(write())
