@@ -225,7 +225,7 @@ class StoreCopy:
                     "the new engine already contains a store; delete its data"
                 )
             case interface.OutcomeUnknown():
-                raise errors.Unavailable("the new engine does not accept the copy; see its log")
+                raise errors.OutcomeUnknown
 
 
 def _read_stream_id(keyring: Keyring, sealed: Sealed) -> str:
