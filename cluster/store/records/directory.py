@@ -38,15 +38,14 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     A manager periodically checks that the operators' LDAP accounts are still valid.
     """
     doubts: tuple[str, ...] = ()
-    """Warnings from the last periodic check of the operators' LDAP accounts.
-
-    They name accounts whose validity was unclear, and problems with the LDAP settings.
-    """
+    """The accounts whose validity the last periodic check could not tell, with the reasons."""
+    warnings: tuple[str, ...] = ()
+    """The last periodic check's warnings that the LDAP settings overlook some people."""
 
     @property
     def settings(self) -> Directory:
-        """A copy with only the LDAP settings, without the status fields `failure` and `doubts`."""
-        return msgspec.structs.replace(self, failure="", doubts=())
+        """A copy with only the LDAP settings, without the outcome of the last check."""
+        return msgspec.structs.replace(self, failure="", doubts=(), warnings=())
 
 
 class FailedLoginsRecord(Record, frozen=True, kw_only=True):

@@ -34,7 +34,7 @@ from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.rules.identity import token_creators
 from strongroom.cluster.features.sign_on.admission import choose_role, has_required_group
 from strongroom.cluster.features.sign_on.ldap.failures import list_expired
-from strongroom.cluster.features.sign_on.ldap.findings import UNREAD, list_some
+from strongroom.cluster.features.sign_on.ldap.findings import list_some
 from strongroom.cluster.features.sign_on.ldap.groups import add_spellings, collect_spellings
 from strongroom.cluster.features.sign_on.ldap.names import normalise_dn, parent_of
 from strongroom.cluster.features.sign_on.ldap.reader import Reader, Servers
@@ -43,6 +43,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import SearchFailed
 from strongroom.cluster.features.sign_on.ldap.settings import ISSUER
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
+from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Replace, Require, Write
@@ -149,18 +150,21 @@ class DirectoryDuty:
             sign_on = stored.record
             self._servers = Servers.of(directory, sign_on.authorities, self._servers)
             try:
-                failure, doubts = "", await self._check_everybody(sign_on, self._servers)
+                doubts, warnings = await self._check_everybody(sign_on, self._servers)
+                checked = replace(directory.settings, doubts=doubts, warnings=warnings)
             except _DirectoryFailed as error:
-                failure, doubts = str(error), ()
-            await store.update(partial(self._write_result, sign_on, failure, doubts))
+                checked = replace(directory.settings, failure=str(error))
+            await store.update(partial(self._write_result, sign_on, checked))
         while list_expired(store.view, self._holder.clock.now_s()):
             await store.update(self._write_sweep)
         return reconcile_loop.Pause(CHECK_S, DEBOUNCE_S)
 
-    async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
+    async def _check_everybody(
+        self, sign_on: SignOnRecord, servers: Servers
+    ) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Look up each signed-on operator in the LDAP directory, and update their record.
 
-        Returns warnings about inconclusive lookups and about the LDAP settings.
+        Returns the inconclusive lookups, and the warnings about the LDAP settings.
         """
         store = self._holder.store
         people = list_signed_on(store.view)
@@ -185,7 +189,7 @@ class DirectoryDuty:
         doubts = (f"{list_some(sorted(names))}: {doubt}" for doubt, names in doubted.items())
         now_s = self._holder.clock.now_s()
         warnings = await review_settings(servers, sign_on, store.view, people, now_s)
-        return (*sorted(doubts)[:MAX_DOUBTS], *(UNREAD + warning for warning in warnings))
+        return tuple(sorted(doubts)[:MAX_DOUBTS]), tuple(warnings)
 
     def _write_verdict(
         self,
@@ -212,26 +216,24 @@ class DirectoryDuty:
         )
 
     def _write_result(
-        self, sign_on: SignOnRecord, failure: str, doubts: tuple[str, ...], view: View
+        self, sign_on: SignOnRecord, directory: Directory, view: View
     ) -> Write | None:
         """Prepare a write that saves the outcome of an LDAP check, for `strongroom status`.
 
-        `failure` is the check's error message, or "". `doubts` lists its warnings.
+        `directory` has the settings of `sign_on`, and that outcome.
 
         Returns None if this outcome is already stored. Also returns None if the outcome is stale,
         because the settings in `sign_on` have changed during the check.
         """
         stored = view.sign_on.get(SIGN_ON_ID)
-        if stored is None or stored.record != sign_on or sign_on.directory is None:
+        if stored is None or stored.record != sign_on or directory == sign_on.directory:
             return None
-        directory = replace(sign_on.directory, failure=failure, doubts=doubts)
-        if directory == sign_on.directory:
-            return None
+        remarks = "; ".join((*directory.doubts, *directory.warnings))
         return self._holder.write(
             (Replace(stored, replace(sign_on, directory=directory)),),
             Action.OPERATOR_CHECK,
             Resource(Kind.SIGN_ON.value),
-            (failure or "; ".join(doubts) or "everybody was checked")[:_MAX_DETAIL],
+            (directory.failure or remarks or "everybody was checked")[:_MAX_DETAIL],
         )
 
     def _write_sweep(self, view: View) -> Write | None:

@@ -16,13 +16,6 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
-UNREAD: Final = "people whom the settings miss: "
-"""The prefix that marks a stored warning as being about the LDAP settings.
-
-Such a warning says that the settings overlook some people. It is stored in `Directory.doubts`,
-among the warnings about individual operators. It has no field of its own, because managers of older
-releases would not know that field.
-"""
 _MAX_NAMED: Final = 10
 
 
@@ -45,7 +38,7 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             f"{directory.failure}, so leavers retain their access until their certificates expire",
             step="`strongroom operator rm NAME` ends it at once",
         )
-    for doubt in (text for text in directory.doubts if not text.startswith(UNREAD)):
+    for doubt in directory.doubts:
         yield weak(
             Code.DIRECTORY_UNCLEAR,
             f"the directory does not show whether access should end for {doubt}",
@@ -53,8 +46,8 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             "`strongroom operator rm NAME`",
         )
     yield from _report_leavers(view)
-    for warning in (text for text in directory.doubts if text.startswith(UNREAD)):
-        yield weak(Code.DIRECTORY_UNCLEAR, warning.removeprefix(UNREAD))
+    for warning in directory.warnings:
+        yield weak(Code.DIRECTORY_UNCLEAR, warning)
     if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
         yield weak(
             Code.GROUP_UNMATCHED,
