@@ -72,6 +72,7 @@ services:
       page: {aliases: [published]}
     ports: ["127.0.0.1:${STRONGROOM_PAGE:-8000}:${STRONGROOM_PAGE:-8000}"]
     command: [strongroom, ui, --listen, published, --port, "${STRONGROOM_PAGE:-8000}"]
+    environment: {STRONGROOM_SMALL_CLUSTER_AGENTS: "${STRONGROOM_AGENTS:-1}"}
     tmpfs: ["/tmp:size=1m,mode=0700,uid=64010,gid=64010"]
     volumes:
       - {type: volume, source: operator, target: /var/lib/strongroom-operator}

@@ -14,6 +14,7 @@ from tests.harness.containers.example import (
     EXAMPLE,
     HERE,
     HOME,
+    KEY,
     LAB,
     READER,
     ROOT,
@@ -170,3 +171,15 @@ def test_start_fails_if_the_agent_cannot_call_although_its_node_is_still_listed_
         assert "m1:7443" in shop.run_in_cluster_dir(logs)
         override.unlink()
         assert "ready; try" in shop.run_in_cluster_dir(retry)
+
+
+def test_repair_that_status_gives_for_a_stopped_agent_works_as_typed(shop):
+    shop.run_in_cluster_dir("./small-cluster compose stop agent")
+
+    def list_repairs():
+        return re.findall(r"small-cluster [\w -]+", run_on_host("strongroom status").stdout)
+
+    start, logs = wait_until(list_repairs, "status reports the node")[:2]
+    assert "session" in shop.type(logs)
+    shop.type(start.replace("FILE", str(KEY)))
+    assert list_repairs() == []

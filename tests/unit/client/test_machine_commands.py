@@ -2,7 +2,11 @@
 
 import pytest
 
-from strongroom.cluster.client.machine_commands import RUNNER_VARIABLE, place_fixes
+from strongroom.cluster.client.machine_commands import (
+    RUNNER_VARIABLE,
+    SMALL_CLUSTER_VARIABLE,
+    place_fixes,
+)
 from strongroom.cluster.control.rules.findings import fix
 from strongroom.cluster.protocol import dev_paths
 from strongroom.cluster.protocol.machine_fixes import fix_on
@@ -37,6 +41,22 @@ def test_temporary_cluster_gets_neither_sudo_nor_a_unit(monkeypatch):
     monkeypatch.setenv(dev_paths.VARIABLE, "/dev/shm/cluster")
     doctor = fix_on("node", ["n1"], "See why", "strongroom-agent doctor")
     assert [shown["command"] for shown in place_fixes([START, doctor])] == [doctor["command"]]
+
+
+@pytest.mark.parametrize(
+    ("agents", "node", "command"),
+    [
+        ("1", "node1", "small-cluster compose restart agent"),
+        ("1", "elsewhere", "sudo systemctl restart strongroom-agent"),
+        ("0", "node1", "sudo systemctl restart strongroom-agent"),
+    ],
+)
+def test_small_cluster_gets_its_own_command_only_for_an_agent_in_a_container(
+    monkeypatch, agents, node, command
+):
+    monkeypatch.setenv(SMALL_CLUSTER_VARIABLE, agents)
+    restart = fix_on("node", [node], "Restart it", "systemctl restart strongroom-agent")
+    assert place_fixes([restart])[0]["command"] == command
 
 
 def test_command_for_the_operators_own_context_stays_as_it_is():
