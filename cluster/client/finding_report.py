@@ -1,7 +1,7 @@
 """Sorts and formats the problems that `status` finds, for the command line and the web page."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, cast
+from typing import Final
 
 from strongroom.cluster.client.defaults import DEV_MANAGER
 from strongroom.cluster.client.machine_commands import place_fixes
@@ -125,9 +125,9 @@ def is_exposure(finding: Finding) -> bool:
     return finding.get("code") == Code.SECRET_EXPOSED
 
 
-def describe_problem(problem: Finding) -> str:
+def describe_problem(problem: Problem) -> str:
     """Return the text of a problem, followed by its effects."""
-    return ". ".join([describe_finding(problem), *cast("Problem", problem).get("effects", ())])
+    return ". ".join([describe_finding(problem), *problem["effects"]])
 
 
 def describe_finding(finding: Finding) -> str:

@@ -19,7 +19,7 @@ from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_repor
 from strongroom.cluster.protocol.api.status import Cause, Finding
 from strongroom.cluster.protocol.finding_codes import FAILED_CHANGE, Code
 from strongroom.cluster.store.records.deliveries import RolloutRecord
-from strongroom.cluster.store.records.members import NodeRecord, NodeState
+from strongroom.cluster.store.records.members import UNRESPONSIVE, NodeRecord, NodeState
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
@@ -65,12 +65,18 @@ def find_absence(view: View, node: NodeRecord) -> Code | None:
     return Code.NODE_DOWN if stored.record.state is NodeState.DOWN else None
 
 
+def _find_hang(view: View, node: NodeRecord) -> Code | None:
+    stored = view.node_statuses.get(node.id)
+    is_hung = stored is not None and stored.record.shown_state == UNRESPONSIVE
+    return Code.NODE_ACKNOWLEDGES_NOTHING if is_hung else None
+
+
 def blame_nodes(view: View, principal: Principal | None, nodes: Iterable[NodeRecord]) -> Link:
-    """Return the link for something that waits for `nodes`, if all are missing for one reason."""
+    """Return the link for something that waits for `nodes`, if all are missing or hang alike."""
     names: set[str] = set()
     code = None
     for node in nodes:
-        own = find_absence(view, node)
+        own = find_absence(view, node) or _find_hang(view, node)
         if own is None or code not in {None, own}:
             return {}
         code = own

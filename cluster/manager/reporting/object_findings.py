@@ -40,8 +40,9 @@ from strongroom.cluster.protocol.lifetimes import RENEW_RARELY, RENEWAL_RESTARTS
 from strongroom.cluster.protocol.machine_fixes import fix_on, read_agent_log
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import quote_as_text
+from strongroom.cluster.protocol.task_states import TIMEOUTS
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
-from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
 from strongroom.cluster.store.records.members import Level, NodeRecord, NodeStatusRecord
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, task_id
@@ -318,7 +319,12 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _link_pause(view: View, principal: Principal, rollout: RolloutRecord) -> causes.Link:
-    """Link a paused rollout to the earlier change that made it fail, or else to its own effects."""
+    """Link a paused rollout to the nodes or the earlier change that stopped it, if any."""
+    failed = [target for target in rollout.targets if target.state is TargetState.FAILED]
+    if all(target.failure in TIMEOUTS for target in failed):
+        nodes = view.nodes.intact(frozenset(target.node_id for target in failed))
+        if link := causes.blame_nodes(view, principal, (stored.record for stored in nodes)):
+            return link
     if earlier := outcomes.find_earlier_cause(view, rollout):
         return causes.blame_change(view, principal, earlier)
     return causes.as_cause(causes.blame_change(view, principal, rollout))

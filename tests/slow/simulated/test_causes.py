@@ -5,6 +5,7 @@ import time
 import pytest
 
 from strongroom.cluster.protocol.finding_codes import Code
+from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.advice import Advice, list_findings
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.programs import RestartedProgram
@@ -69,6 +70,16 @@ def test_member_learns_that_a_dead_node_is_the_cause_but_not_its_name(cluster, a
     assert len(list_problems(bob)) == 1
     (finding,) = list_findings(bob.shell, Code.SERVICE_LACKS_TASKS)
     assert finding["cause"] == {"code": "node_down", "objects": []}
+
+
+def test_rollout_that_an_unresponsive_node_has_paused_belongs_to_that_problem(cluster, admin):
+    admin.run_ok("service update web --update-parallelism 1 --update-patience 2s")
+    with cluster.members.isolated("n1"):
+        admin.run_ok("secret rotate db --detach", b"two")
+        wait_until(lambda: admin.shell.json("status")["nodes"].get("unresponsive"), "n1 hangs")
+        (paused,) = list_findings(admin.shell, Code.ROLLOUT_PAUSED)
+        assert paused["cause"] == {**N1_IS_DOWN, "code": "node_acknowledges_nothing"}
+        assert len(list_problems(admin)) == 1
 
 
 def test_lost_majority_is_one_problem_whose_repair_brings_it_back(cluster, admin):
