@@ -8,8 +8,8 @@ The order of the rules matters. The server tries them in turn, and PyMySQL and C
 up after the second. So the new and the current password come first. The managers see to it that no
 program still uses a third (`rules.rotations.lockouts`).
 
-A hook that cannot read the rules cannot preserve unknown ones. It then sets only the passwords of
-the secret's valid versions, and reports the change as not checked.
+A hook that cannot read the rules cannot preserve unknown ones, so it refuses a routine rotation. An
+urgent one sets only the passwords of the secret's valid versions, and is reported as not checked.
 """
 
 from collections.abc import Iterable, Sequence
@@ -35,7 +35,6 @@ from strongroom.cluster.features.hook_programs.passwords import (
     text_of,
 )
 from strongroom.cluster.features.hook_programs.server import (
-    GENERATED,
     Server,
     explain_own_account,
 )
@@ -238,11 +237,11 @@ def _check_unread_account(found: _Inspection, call: HookCall) -> None:
     if found.control.outcome is login.Outcome.NO_SESSION:
         raise CredentialRefused(f"account {account} opens no session: {found.control.reason}")
     _check_no_hidden_plugin(found)
-    if _is_first_generated_version(call):
+    # Before the secret exists, a test cannot know whether its password will log in.
+    if call.is_routine and call.previous.value is not None:
         raise CredentialRefused(
-            f"the hook cannot read the password that account {account} has now, and replacing it "
-            f"would lock out its clients; {found.grant_advice}, or create the secret from a file "
-            "with that password"
+            f"the hook cannot read the passwords that account {account} has now, and replacing "
+            f"them could lock out its clients; {found.grant_advice}"
         )
 
 
@@ -359,8 +358,8 @@ def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
     reason = result.not_checked_reason
     if found.account is None:
         reason += (
-            "; a rotation replaces any other password or plugin of the account, unless you "
-            + found.grant_advice
+            "; the hook cannot read the account's other passwords, which an urgent rotation "
+            "replaces, unless you " + found.grant_advice
         )
     elif found.other_hosts:
         reason += f"; user {found.name} also has entries at {', '.join(found.other_hosts)}"
@@ -374,16 +373,6 @@ def _is_own_account(found: _Inspection) -> bool:
         found.server.password is not None
         or found.account is None
         or NO_PASSWORD in found.account.rules
-    )
-
-
-def _is_first_generated_version(call: HookCall) -> bool:
-    """Return whether the old password seems to be a value generated at the secret's creation.
-
-    Such a value is version 1, and has never been set in the database.
-    """
-    return call.previous.version == 1 and any(
-        map(GENERATED.fullmatch, passwords_of([call.previous]))
     )
 
 

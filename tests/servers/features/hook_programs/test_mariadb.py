@@ -117,6 +117,7 @@ def try_old_and_new(server: Path) -> tuple[bool, bool]:
 async def test_mariadb_accepts_old_and_new_password_until_one_is_revoked(
     server: Path, tmp_path: Path
 ) -> None:
+    run_as_root(server, READ_RIGHT)
     hooks = write_hook(server, tmp_path)
     for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
         await call_db_hook(hooks, action, NEW, OLD)
@@ -135,15 +136,23 @@ async def test_mariadb_accepts_old_and_new_password_until_one_is_revoked(
 async def test_rotation_away_from_a_revoked_password_does_not_add_it_again(
     server: Path, tmp_path: Path, reads_rules: str
 ) -> None:
+    hooks = write_hook(server, tmp_path)
     if reads_rules == "from the table":
         run_as_root(server, READ_RIGHT)
-    hooks = write_hook(server, tmp_path)
-    await run_hook_test(hooks, OLD)
+        await run_hook_test(hooks, OLD)
     assert try_old_and_new(server) == (False, False)
     for action in (HookAction.PREPARE, HookAction.CONFIRM, HookAction.RETIRE):
         if reads_rules == "never":  # the hook has no client certificate, so its logins fail
             run_as_root(server, "ALTER USER web@localhost REQUIRE X509")
-        result = await call_db_hook(hooks, action, NEW, OLD, active=["first"], is_old_revoked=True)
+        result = await call_db_hook(
+            hooks,
+            action,
+            NEW,
+            OLD,
+            active=["first"],
+            is_old_revoked=True,
+            is_urgent=reads_rules == "never",
+        )
         run_as_root(server, "ALTER USER web@localhost REQUIRE NONE")
         assert result.checked == (reads_rules != "never")
         assert try_old_and_new(server) == (False, True)
@@ -316,13 +325,17 @@ async def test_trial_login_is_skipped_if_account_may_not_connect_from_the_manage
 ) -> None:
     run_as_root(server, "RENAME USER web@localhost TO web@'192.0.2.1'")
     hooks = write_hook(server, tmp_path, account="web@192.0.2.1")
+    before = query_as_root(server, "SHOW CREATE USER web@'192.0.2.1'")
+    await assert_refused(hooks, OLD, "GRANT SELECT ON mysql.global_priv")  # it would drop `first`
+    assert query_as_root(server, "SHOW CREATE USER web@'192.0.2.1'") == before
+    run_as_root(server, READ_RIGHT)
     for action in (HookAction.PREPARE, HookAction.RETIRE):
-        result = await call_db_hook(hooks, action, NEW, "first", active=[OLD])
+        result = await call_db_hook(hooks, action, NEW, "first")
         assert not result.checked
         assert "this manager cannot log in as the account" in result.not_checked_reason
     run_as_root(server, "RENAME USER web@'192.0.2.1' TO web@localhost")
     assert mariadb_admits(server, "web", "first") is False
-    assert try_old_and_new(server) == (True, True)
+    assert mariadb_admits(server, "web", NEW)
 
 
 async def test_account_with_unsupported_authentication_plugin_is_not_rotated(
