@@ -150,3 +150,7 @@ def test_history_says_that_an_earlier_secret_had_the_name(incident, is_delivered
     assert shell.run(*history).stderr.count("an earlier secret had this name") == 1
     # The newest page ends before the removal, so only the receipts can tell.
     assert ("earlier" in shell.run("audit", "tail", "-n1", history[2]).stderr) is is_delivered
+    advice = re.findall(
+        r"`strongroom (secret where \w+)`", shell.run("secret", "where", name).stderr
+    )
+    assert ["reader" in shell.ok(*line.split()) for line in advice] == [True] * is_delivered
