@@ -1,23 +1,38 @@
 """`strongroom backup lost`: lists, rotates or discards versions that a restored store lacks."""
 
+import time
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import batched
 from operator import itemgetter
 from typing import Final
 
 from strongroom.cluster.cli.backups.restore_report import advise_on_old_passwords
-from strongroom.cluster.cli.shared.arguments import Parser, not_empty, set_api_handler
+from strongroom.cluster.cli.shared.arguments import Parser, add_waiting, not_empty, set_api_handler
 from strongroom.cluster.client.connection import Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_rows
-from strongroom.cluster.client.output import cell, print_json, print_result, say, warn
+from strongroom.cluster.client.output import (
+    ExitCode,
+    cell,
+    complain,
+    print_json,
+    print_result,
+    say,
+    waiting_for,
+    warn,
+)
+from strongroom.cluster.client.this_release import require_upgraded_managers
 from strongroom.cluster.protocol.api import lost as api
+from strongroom.cluster.protocol.api.rotations import Rotation
 from strongroom.cluster.protocol.errors import (
     REVERTED_PAGE,
     InvalidRequest,
     NotFound,
     PermissionDenied,
+    Unavailable,
 )
+from strongroom.cluster.protocol.name_lists import join_first
 
 HELP: Final = "after a restore, list what nodes have that the backup lacks, and decide about it"
 DESCRIPTION: Final = (
@@ -30,6 +45,11 @@ DESCRIPTION: Final = (
 _MUST_ROTATE: Final = "must be rotated"
 """The outcome shown for a secret whose stored versions are older than those on the nodes."""
 _ROTATING: Final = "rotating"
+_ROTATED: Final = "rotated"
+_UNDER_WAY: Final = frozenset({_ROTATING, "queued"})
+_NAMED: Final = 10
+_NAMES_PER_REQUEST: Final = 50
+_POLL_S: Final = 0.5
 _HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
 _NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
 _CREDENTIALS: Final[Columns[api.LostCredential]] = (
@@ -60,7 +80,7 @@ def add_arguments(parser: Parser) -> None:
         "--rotate",
         action="store_true",
         help="rotate the listed secrets that have a rotation schedule, if an admitted node reports "
-        "them; the others stay listed",
+        "them, and wait for the result; the others stay listed",
     )
     action.add_argument(
         "--discard",
@@ -100,10 +120,11 @@ def add_arguments(parser: Parser) -> None:
         metavar="NAME",
         help="with --discard or --discard-all: discard only on this node (default: all nodes)",
     )
+    add_waiting(parser)
     set_api_handler(parser, _run, admin_socket=True)
 
 
-def _run(args: Namespace) -> None:
+def _run(args: Namespace) -> ExitCode:
     if args.node and not (args.discard or args.discard_all):
         raise InvalidRequest("--node goes with --discard or --discard-all")
     connection = connect(args)
@@ -120,12 +141,70 @@ def _run(args: Namespace) -> None:
         resumed = connection.send(api.resume_rotations())
         line = "schedules and hooks " + ("resume" if resumed["was_paused"] else "were not paused")
         print_result(args, resumed, line, name="")
+    elif args.rotate:
+        return _rotate(args, connection)
     else:
-        _list(args, connection)
+        _report(args, connection, connection.send(api.list_lost_versions()))
+    return ExitCode.DONE
 
 
-def _list(args: Namespace, connection: Connection) -> None:
-    found = connection.send(api.rotate_lost_versions() if args.rotate else api.list_lost_versions())
+def _rotate(args: Namespace, connection: Connection) -> ExitCode:
+    """Start the rotations, wait for their results, and print the list with them."""
+    if not args.detach:
+        require_upgraded_managers(connection)
+    found = connection.send(api.rotate_lost_versions())
+    started = [row for row in found["lost"] if row["outcome"] in _UNDER_WAY]
+    # The pause does not hold up the rotations that this command has started.
+    if any(row["outcome"] == _ROTATING for row in started):
+        found["paused"] = False
+    ended = {} if args.detach else _wait(args, connection, {row["secret"] for row in started})
+    failed = []
+    for row in (row for row in started if row["secret"] in ended):
+        if (rotation := ended[row["secret"]])["step"] == "failed":
+            row["outcome"], row["detail"] = _MUST_ROTATE, rotation.get("error", "")
+            failed.append(row["secret"])
+        else:
+            # A queued row has advice on how to skip the queue.
+            row["detail"] = row["detail"] if row["outcome"] == _ROTATING else ""
+            row["outcome"] = _ROTATED
+    _report(args, connection, found)
+    if failed := sorted([*failed, *found.get("not_started", ())]):
+        why = f"not rotated: {join_first(failed, _NAMED)}"
+        return complain(f"{why}; remove the cause in the column NEXT, and run this command again")
+    if not args.detach and (waiting := sorted({row["secret"] for row in started} - ended.keys())):
+        why = (
+            f"still rotating after {args.timeout:g} s: {join_first(waiting, _NAMED)}; the "
+            f"rotations continue, see `strongroom secret rotation {waiting[0]}`"
+        )
+        return complain(why, ExitCode.STILL_WAITING)
+    return ExitCode.DONE
+
+
+def _wait(args: Namespace, connection: Connection, names: set[str]) -> dict[str, Rotation]:
+    """Wait until the rotations of `names` have a result, and return those that have, by name."""
+    ended: dict[str, Rotation] = {}
+    end_s = connection.begin_wait(args)
+    while waiting := sorted(names - ended.keys()):
+        try:
+            for batch in batched(waiting, _NAMES_PER_REQUEST, strict=False):
+                latest = connection.send(api.list_lost_versions(rotations_of=",".join(batch)))
+                # While a rotation is queued, the latest one is its predecessor.
+                ahead = {row["secret"] for row in latest["lost"] if row["outcome"] in _UNDER_WAY}
+                ended |= {
+                    name: rotation
+                    for name, rotation in latest["rotations"].items()
+                    if rotation["settled"] and name not in ahead
+                }
+        except Unavailable:
+            connection.report_outage()  # the rotations are stored, so that is no failure
+        if names <= ended.keys() or connection.clock.monotonic_s() >= end_s:
+            break
+        with waiting_for("the rotations"):
+            time.sleep(_POLL_S)
+    return ended
+
+
+def _report(args: Namespace, connection: Connection, found: api.LostList) -> None:
     _print_lost(args, found["lost"])
     if (found.get("restored") or found.get("ahead")) and args.format != "json" and not args.quiet:
         if found.get("new"):
@@ -154,9 +233,7 @@ def _list(args: Namespace, connection: Connection) -> None:
     if incomplete := found.get("incomplete"):
         nodes = ", ".join(incomplete)
         warn(f"these nodes may retain more, which is listed after you decide: {nodes}")
-    # The pause does not hold up the rotations that this command has started.
-    has_started = args.rotate and any(row["outcome"] == _ROTATING for row in found["lost"])
-    if found.get("paused") and not has_started:
+    if found.get("paused"):
         _explain_pause(found)
     advise_on_old_passwords(found["old_passwords"])
 

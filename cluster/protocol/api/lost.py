@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
 from strongroom.cluster.protocol.api.declaration import Body, Written, operation
+from strongroom.cluster.protocol.api.rotations import Rotation
 
 
 class HeldVersion(TypedDict):
@@ -71,6 +72,10 @@ class LostList(TypedDict):
     ahead: list[str]
     new: list[NewDelivery]
     old_passwords: list[str]
+    rotations: NotRequired[dict[str, Rotation]]
+    """The latest rotation of each secret that the request has named, if it has one."""
+    not_started: NotRequired[list[str]]
+    """The secrets whose rotation the request could not start. Their rows say why."""
 
 
 class Discard(Body):
@@ -125,11 +130,14 @@ class Revocation(Body):
 
 
 @operation("GET", "/v1/lost-versions")
-def list_lost_versions() -> LostList:
+def list_lost_versions(*, rotations_of: str = "") -> LostList:
     """List the versions that nodes have, but that the restored store lacks.
 
     The list comes from the nodes' own reports, including nodes that are not admitted yet. A restore
     can also lose the fact that a node should have a version. Such versions are listed too.
+
+    `rotations_of` names secrets, separated by commas. A client follows their rotations by it, since
+    a secret leaves the list before its rotation has ended.
     """
 
 

@@ -1,11 +1,13 @@
 """The fixes that `status` suggests after a restore make logins and deliveries work again."""
 
+import json
 import re
 import shutil
 from unittest import mock
 
 import pytest
 
+from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.clusters.snapshots import Snapshot
@@ -112,6 +114,34 @@ def test_suggested_fix_gives_all_services_a_valid_password_after_restoring_an_ol
     site.admin.run_ok("service create shop --secret db")
     assert site.node.read("shop", "db") == site.node.read("web", "db")
     assert site.logs_in()
+
+
+@pytest.mark.parametrize("is_root", [False, True])
+@pytest.mark.parametrize("step", [HookAction.PREPARE, HookAction.CONFIRM])
+def test_rotation_of_lost_versions_exits_with_its_result(site, step, is_root):
+    """After `prepare`, the secret has left the list, although its rotation can still fail."""
+    restore(site, ROTATE)
+    admit_node(site)
+    socket = ("--admin-socket", str(site.cluster.managers[0].admin_socket)) if is_root else ()
+    words = "backup", "lost", "--rotate", "--format", "json", *socket
+    site.party.refuses.add(step)
+    done = site.admin.shell.run(*words, "--timeout", "10m")
+    assert done.code == 1
+    assert [row["outcome"] for row in json.loads(done.stdout)] == ["must be rotated"]
+    site.party.refuses.clear()
+    site.wait(120)
+    done = site.admin.shell.run(*words)
+    assert done.code == 0
+    assert [row["outcome"] for row in json.loads(done.stdout)] == ["rotated"]
+    assert site.logs_in()
+
+
+def test_rotation_of_lost_versions_that_outlasts_the_timeout_is_no_success(site):
+    restore(site, ROTATE)
+    admit_node(site)
+    site.party.refuses.add(HookAction.PREPARE)
+    assert site.admin.shell.run("backup", "lost", "--rotate", "--timeout", "1s").code == 4
+    site.admin.run_ok("backup lost --rotate --detach")
 
 
 def test_rotating_a_lost_encryption_key_with_a_hook_warns(site):
