@@ -148,10 +148,10 @@ def with_allowed_ids(
     """
     if service.account:
         return _as_account(service, known)
-    owner = known.owners.get((service.uid, service.gid), _UNKNOWN)
-    if not owner:
+    owner = known.owners.get((service.uid, service.gid))
+    if owner == "":
         return service
-    if service.own_ids and not is_mounted and owner != _UNKNOWN:
+    if service.own_ids and not is_mounted and owner is not None:
         return msgspec.structs.replace(
             service, fault=f"{owner}; give the service other ids, or have an admin name its account"
         )
@@ -166,7 +166,7 @@ def _is_allowed(service: ServiceAssignment, known: Facts) -> bool:
     """
     if service.account:
         return known.accounts.get(service.account) is not None
-    return known.owners.get((service.uid, service.gid), _UNKNOWN) == ""
+    return known.owners.get((service.uid, service.gid)) == ""
 
 
 def _is_looked_up(service: ServiceAssignment, known: Facts) -> bool:
@@ -229,12 +229,12 @@ def _as_account(service: ServiceAssignment, known: Facts) -> ServiceAssignment:
     return msgspec.structs.replace(service, fault=fault)
 
 
-def _without_commands(service: ServiceAssignment, why: str) -> ServiceAssignment:
-    check = service.health
+def _without_commands(service: ServiceAssignment, owner: str | None) -> ServiceAssignment:
+    why, check = owner or _UNKNOWN, service.health
     if check is not None and check.kind == "exec":
         # Without a result no rollout would go on, ever; an owner that is unknown is known soon.
         withheld = HealthCheck(kind=WITHHELD, url=why, interval_s=check.interval_s)
-        check = None if why == _UNKNOWN else withheld
+        check = None if owner is None else withheld
     if service.on_change_command or check is not service.health:
         log.warning("service.commands_withheld", service=service.name, reason=why)
     return msgspec.structs.replace(service, on_change_command=(), health=check)

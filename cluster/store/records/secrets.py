@@ -410,3 +410,5 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     `backup restore --new-authorities` treats every stored value as stolen, including the value of
     an unfinished rotation.
     """
+    is_overruled: bool = False
+    """Whether `error` says only that an operator ended the rotation, which is no failure."""

@@ -14,7 +14,6 @@ Foreign services still get the new version. Source: docs/how-to/grow.md#shared-s
 
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from typing import Final
 
 from strongroom.cluster.control.callers import grants_of
 from strongroom.cluster.control.policy import Principal, Role, level_on
@@ -26,8 +25,6 @@ from strongroom.cluster.store.records.members import Level, OperatorRole
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
-STOPPED_BY_OTHERS: Final = "a service of another team stopped it"
-
 
 def describe_overruling(name: str) -> str:
     """Return the message for a rotation that was stopped by a foreign service.
@@ -35,8 +32,8 @@ def describe_overruling(name: str) -> str:
     The message tells the secret's owner how to overrule that service. `name` is the secret's name.
     """
     return (
-        f"{STOPPED_BY_OTHERS}; to overrule that, first run `strongroom secret update {name} "
-        "--owner-decides`"
+        "a service of another team stopped it; to overrule that, first run "
+        f"`strongroom secret update {name} --owner-decides`"
     )
 
 

@@ -72,7 +72,7 @@ EXCLUDED_FIELDS = {
         "RolloutRecord": "targets finished_at superseded_by reason policy before_version "
         "before_spec_number held_specs canary_passed rested_since back_spec_number steps "
         "patience_s changes_files causes is_rollback",
-        "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at",
+        "RotationRecord": "attempts next_try_at rollout finished_at login exposed_at is_overruled",
         "RotationSchedule": "next_at",
         "SecretRecord": "next_number other_passwords other_passwords_tested_at keep_is_default",
         "SecretVersion": "warned left_turn taken_back has_failed leaked leaked_digest "

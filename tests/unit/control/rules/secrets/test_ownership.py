@@ -10,7 +10,6 @@ from strongroom.cluster.control.operations.rollouts import RolloutActions, Rollo
 from strongroom.cluster.control.operations.teams import Teams
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.rules.rollouts import rollbacks
-from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.control.rules.secrets.ownership import Ownership
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.manager.reporting.object_findings import revoked_pins
@@ -345,5 +344,5 @@ async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
     await lab.report_mounted("trial", hooked.node_id, {"db": 1}, error="no space")
     await hooked.carry_out(2)
     assert hooked.secret.primary.number == 1
-    assert rotation.STOPPED_BY_OTHERS in hooked.rotation.error
+    assert "--owner-decides" in hooked.rotation.error
     assert "secret update db --owner-decides" in hooked.inspect_rotation()["rotation"]["error"]
