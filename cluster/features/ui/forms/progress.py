@@ -85,6 +85,8 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
             return Line("bad", f"the change is delivered, but failed: {failure}")
         pause = rollout_report.describe_pause(rollout, reason)
         return Line("bad", f"the rollout is paused {pause}; {resume}{back}")
+    if rollout.get("ended_as") == "finished":
+        return Line("bad", f"the change is delivered, but failed: {reason}")
     if state != "finished":
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")

@@ -12,15 +12,15 @@ from strongroom.cluster.protocol.api.rollouts import Rollout, inspect_rollout, l
 _ROLLOUTS: Final = Searchable[Rollout](
     "state",
     {"started": lambda rollout: rollout["started_at"]},
-    lambda rollout: rollout["state"] == "paused",
+    lambda rollout: rollout["state"] == "paused" or "ended_as" in rollout,
 )
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return the template variables for one page of the rollouts that match `query`.
 
-    By default, paused rollouts come first, then running rollouts, then the rest from newest to
-    oldest.
+    By default, rollouts that are paused or whose program fails come first, then running rollouts,
+    then the rest from newest to oldest.
     """
     listed = client.send(list_rollouts())["rollouts"]
     listed.sort(key=lambda rollout: bool(rollout.get("finished_at")))

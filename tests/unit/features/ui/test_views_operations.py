@@ -85,6 +85,12 @@ def test_rollout_page_suggests_commands_that_fit_its_state(
     assert text.index("disk full") < text.index("/nodes/n1")
 
 
+def test_ended_rollout_needs_attention_while_its_program_fails(page, manager):
+    crashed = {**ROLLOUT, "state": "failed", "ended_as": "finished", "finished_at": TIME}
+    manager.on("GET /v1/rollouts", (200, {"rollouts": [crashed, {**ROLLOUT, "state": "finished"}]}))
+    assert "1 rollout found" in page.get("/rollouts?attention=1").text
+
+
 def test_page_of_a_waiting_rollout_says_why_it_waits_and_does_not_look_finished(
     page: Browser, manager: Canned
 ):

@@ -28,6 +28,7 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
         ({"state": "paused", "name": "db", "rollback_version": 1}, "bad", "rollback db --to 1`"),
         ({"state": "rolled_back", "reason": "n1 failed"}, "bad", "was rolled back: n1 failed"),
         ({"state": "failed", "reason": "n1 failed"}, "bad", "ended as failed"),
+        ({"state": "failed", "ended_as": "finished"}, "bad", "delivered, but failed"),
     ],
 )
 def test_progress_message_and_severity_reflect_the_state_of_the_rollout(
