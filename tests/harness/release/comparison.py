@@ -36,7 +36,11 @@ TIMING_FIELDS: Final = frozenset({
 REMOVED_FIELDS: Final = frozenset({"hook_not_called"})
 """The fields that were removed on purpose. The changelog has an upgrade step for each."""
 
-CHANGED_DEFAULTS: Final = (("keep", 1, 10), ("closed", False, True))
+CHANGED_DEFAULTS: Final = (
+    ("keep", 1, 10),
+    ("closed", False, True),
+    ("state", "evicted", "removed"),
+)
 """Fields with their old and their new default. The upgrade steps announce each change."""
 
 REMOVED_ADMIN: Final = "/operator/leaver"

@@ -185,7 +185,8 @@ def test_piped_output_keeps_the_layout_of_earlier_releases(shell: Shell) -> None
 
 
 def test_piped_output_has_every_field_and_the_newer_ones_last(shell: Shell) -> None:
-    assert re.search(r"(?m)^  NUMBER .* EXPOSED BY  IMPORTED$", shell.ok("secret", "inspect", "db"))
+    headings = r"(?m)^  NUMBER .* EXPOSED BY  IMPORTED  LEAKED$"
+    assert re.search(headings, shell.ok("secret", "inspect", "db"))
     create = "service create lonely --constraint node.labels.a==b --detach"
     created = shell.json(*create.split())
     try:
