@@ -14,9 +14,18 @@ from strongroom.cluster.cli.backups.backup_sending import send_backup
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.credentials import credential_text, read_credential
 from strongroom.cluster.client.output import clear_progress, show_progress
+from strongroom.cluster.features.setup import machine
 from strongroom.cluster.pki.csr import make_csr, new_key
+from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api import admin
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+
+def is_restoring(socket_path: str) -> bool:
+    """Return whether a manager runs at this admin socket, and is in the middle of a restore."""
+    if not machine.is_listening(socket_path):
+        return False
+    return admin_socket.send(socket_path, admin.read_local_status())["state"] == State.RECOVERING
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ import pytest
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.features.setup import choices, command, machine, settings_file
 from strongroom.cluster.features.setup.record import Record
+from tests.unit.cli.canned import admin_manager
 
 CLOSED = {
     "advertise": "127.0.0.1",
@@ -127,3 +128,18 @@ def test_upgrade_reads_the_file_that_an_earlier_release_wrote(former_file):
     former_file.touch()
     for record in (Record(), Record(unlock_key_file=str(former_file))):
         assert choices.choose_key_file(parse(""), record, is_new_cluster=False) == former_file
+
+
+def test_repeated_restore_waits_for_the_restore_of_the_run_that_was_stopped(tmp_path):
+    """Otherwise it would show a second new unlock key, which opens nothing."""
+    settings = choices.config.Config("m1", "127.0.0.1", data_dir=tmp_path, run_dir=tmp_path)
+
+    def finish(_request):
+        settings.seal_file.touch()
+        return 200, {"state": "serving"}
+
+    with admin_manager(settings.admin_socket) as manager:
+        manager.on("GET /admin/status", (200, {"state": "recovering"}), finish)
+        goal = choices._choose_goal(parse("--restore all"), Record(unfinished="restore"), settings)
+    assert goal == "restore"
+    assert settings.seal_file.exists()
