@@ -45,6 +45,7 @@ def send_new_secret(page, hidden):
     return page.get(sent.headers["location"]).text
 
 
+@pytest.mark.threat("T-86")
 def test_page_and_form_keep_their_context_when_another_becomes_current(
     page, use_other, second_manager
 ):
