@@ -56,7 +56,7 @@ async def test_topology_shows_down_and_recently_evicted_nodes(lab: DispatchLab) 
     assert len(node["services"]) == 1
     await lab.evict(node_id)
     (node,) = read_topology(lab)["nodes"]
-    assert node["state"] == "evicted"
+    assert node["state"] == "removed"
     assert [entry["name"] for entry in node["services"]] == ["red"]
     lab.clock.advance(topology.EVICTED_S)
     assert read_topology(lab)["found"] == 0
