@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from strongroom.cluster.control.rules.conversions import (
+    evicted_nodes,
     former_tasks,
     leaked_versions,
     old_retention,
@@ -45,6 +46,7 @@ CONVERSIONS: Final = (
     Conversion("tasks that moved off a node are converted", former_tasks.find_histories),
     Conversion("tasks that replace those are converted", former_tasks.find_replacements),
     Conversion("rotations that operators ended are marked", overruled_rotations.find_changes),
+    Conversion("evicted nodes are marked", evicted_nodes.find_changes),
     Conversion("the notices of tasks are converted", task_notices.find_changes),
     Conversion("revocations from before the upgrade are listed", unlisted_revocations.find_changes),
     Conversion("secrets that kept one earlier value keep ten", old_retention.find_changes),
