@@ -22,10 +22,11 @@ _NEEDS_NO_CLUSTER: Final = (
     r"|backup (export|ls|verify)|manager (run|promote|demote)|operator (enrol|login))( |$)"
 )
 _TAKES_ONLY_SOCKET: Final = (
-    r"(audit archives|backup restore|doctor|init|join|operator renew|store|unlock)( |$)"
+    r"(audit archives|backup restore|doctor|hook (add|rm)|init|join|operator renew|store|unlock)"
+    r"( |$)"
 )
 _TAKES_EITHER: Final = (
-    r"(audit (query|tail|verify)|backup (create|lost|rights)|key rotate|manager (ls|rm)"
+    r"(audit (query|tail|verify)|backup (create|lost|rights)|hook ls|key rotate|manager (ls|rm)"
     r"|node (admit|evict|exposure|ls|rm)|operator (add|admit|leftovers|ls|rm)"
     r"|sign-on (rm|show)|status|token)( |$)"
 )

@@ -77,6 +77,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
         "db --confine node.labels.env==prod --dry-run",
     ),
     "secret import": (".env --dry-run", ".env --service shop", ".env --rotate"),
+    "backup lost": ("--new", "--rotate", "--discard old-token"),
     "compose adopt": ("./shop", "./shop --apply", "./shop --apply --exclude LOG_LEVEL"),
     "manager run": ("--name m1 --advertise 10.0.0.1", "--config /etc/strongroom/manager.toml"),
     "setup": ("--dry-run", "--docker", "--manager 10.0.0.1:7444 --token-file n1.token"),

@@ -12,6 +12,7 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.hook.description import Description
 from strongroom.cluster.protocol.errors import Conflict, HookFailed, IntegrityError
 from strongroom.cluster.store.records.hooks import HookRecord
+from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 
@@ -67,20 +68,26 @@ def mark_use(view: View, name: str) -> list[Step]:
     return [] if stored is None else [Replace(stored, stored.record)]
 
 
-def list_users(view: View, name: str) -> list[str]:
-    """Return the secrets that have the hook `name`, or still need it to revoke a version."""
+def list_users(view: View, name: str) -> list[SecretRecord]:
+    """Return the secrets that have the hook `name`, or still need it to revoke a version.
+
+    A secret whose hook was removed keeps its current password on purpose, and so is no user.
+    """
     rotating = {
         stored.record.secret_id
         for stored in view.rotations.values()
         if stored.record.finished_at is None and stored.record.hook == name
     }
-    return sorted(
-        secret.name
+    return [
+        secret
         for secret in (stored.record for stored in view.secrets.values())
         if hook_of(secret) == name
         or secret.id in rotating
-        or any(owed.hook == name for owed in secret.revocations)
-    )
+        or any(
+            owed.hook == name and owed.version != secret.primary.number
+            for owed in secret.revocations
+        )
+    ]
 
 
 def check_change(
@@ -90,7 +97,7 @@ def check_change(
 
     `before` is empty if the hook's description is not known, as after restoring an old backup.
     """
-    for user in list_users(view, name):
+    for user in (secret.name for secret in list_users(view, name)):
         for field, value in {"secret": user, **before}.items():
             if field in _FIXED and after[field] != value:
                 raise Conflict(
@@ -102,13 +109,12 @@ def check_change(
 def check_removal(view: View, name: str) -> None:
     """Raise Conflict if a secret needs the hook `name`."""
     for user in list_users(view, name):
-        stored = view.secret_by_name(user)
-        if stored is not None and hook_of(stored.record) == name:
+        if hook_of(user) == name:
             raise Conflict(
-                f"secret {user!r} uses hook {name!r}; first run "
-                f"`strongroom secret update {user} --no-hook`"
+                f"secret {user.name!r} uses hook {name!r}; first run "
+                f"`strongroom secret update {user.name} --no-rotate-every --no-hook`"
             )
         raise Conflict(
-            f"hook {name!r} has yet to revoke a version of secret {user!r}; see "
-            f"`strongroom secret rotation {user}`"
+            f"hook {name!r} has yet to revoke a version of secret {user.name!r}; see "
+            f"`strongroom secret rotation {user.name}`"
         )

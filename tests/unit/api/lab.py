@@ -121,6 +121,7 @@ class ApiLab:
         )
         applications = build_applications(self.cases, health=lambda: self.ready)
         self.api = self._add_middleware(applications.create_api())
+        self.local_api = applications.create_local_api()
         self.join_api = self._add_middleware(applications.create_join_api())
 
     def _add_middleware(self, app: ASGIApp) -> ASGIApp:

@@ -27,6 +27,8 @@ async def test_every_write_of_every_listener_refuses_an_unknown_parameter(lab: A
     async def send(method: str, target: str) -> ApiResponse:
         if target.startswith("/admin/"):
             return await send_request(admin, method, target, b"{}")
+        if target.startswith("/v1/stored-hooks/") and method != "POST":
+            return await send_request(lab.local_api, method, target, b"{}")
         response = await lab.request(method, target, {})
         is_elsewhere = response.status in {404, 405}
         return await lab.send_anonymously(method, target, {}) if is_elsewhere else response

@@ -56,6 +56,7 @@ NOT_FOR_ADMINS = """
     manager.activate manager.renew manager.gone root-key.step authority.renew authority.step
     store.migrate backup.scheduled backup.restore quorum.recover placement.change rollout.update
     rotation.step record.sweep cluster.alive audit.trim audit.expire audit.copy key.drop
+    hook.add hook.remove hook.try
 """
 FOR_ROOT = """
     secret.rotate secret.mark-exposed node.list node.inspect node.exposure node.remove
@@ -63,13 +64,13 @@ FOR_ROOT = """
     operator.remove operator.renew operator.admit waiting-right.list waiting-right.admit
     waiting-right.discard sign-on.read sign-on.remove manager.list manager.remove status.read
     key.rotate root-key.inspect root-key.rotate authority.renew audit.read
-    store.migrate backup.create backup.restore quorum.recover
+    store.migrate backup.create backup.restore quorum.recover hook.add hook.remove hook.list
 """
 FOR_MANAGERS = """
     secret.retire secret.warn operator.check manager.activate manager.renew manager.gone
     root-key.step authority.renew authority.step backup.scheduled placement.change
     rollout.update rotation.step record.sweep cluster.alive audit.trim audit.expire audit.copy
-    key.drop
+    key.drop hook.try
 """
 FILTERED = """
     secret.list secret.compare config.list service.list rollout.list team.list project.list

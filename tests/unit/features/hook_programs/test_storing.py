@@ -139,13 +139,15 @@ async def test_hook_is_removed_only_when_it_is_neither_used_nor_owed_a_revocatio
     with pytest.raises(Conflict, match="--no-hook"):
         await site.remove()
     secret = site.lab.view.secret_by_name("db").record
-    owed = OwedRevocation(version=1, hook="db", operation="a" * 26)
+    owed = OwedRevocation(version=2, hook="db", operation="a" * 26)
     await site.lab.write(msgspec.structs.replace(secret, schedule=None, revocations=(owed,)))
     with pytest.raises(Conflict, match="yet to revoke"):
         await site.remove()
     with pytest.raises(Conflict, match="must stay"):
         await site.add(account="other")
-    await site.lab.write(msgspec.structs.replace(secret, schedule=None))
+    # `--no-hook` leaves this for the current password, and no command can end it.
+    current = msgspec.structs.replace(owed, version=secret.primary.number)
+    await site.lab.write(msgspec.structs.replace(secret, schedule=None, revocations=(current,)))
     await site.remove()
     with pytest.raises(NotFound):
         await site.remove()
