@@ -8,15 +8,18 @@ it asks for a file by the field that names it, and never sees a path.
 import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from difflib import get_close_matches
 from typing import Final
 
 from strongroom.cluster.pki.ca_files import read_authorities
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
-from strongroom.cluster.protocol.text import decode_text, refuse_nul_bytes
+from strongroom.cluster.protocol.text import decode_text
 
 SUFFIX: Final = ".toml"
 CREDENTIALS: Final = ("password_file", "key_file")
 """The fields whose files let anybody who reads them log in as the hook."""
+STORED: Final = "(stored)"
+"""Stands for a file that is in the store. In a description for `hook add`, it keeps that file."""
 HTTPS: Final = "https"
 
 
@@ -45,6 +48,10 @@ class Description:
         missing = sorted(needed - self.fields.keys())
         if missing or self.fields.keys() - needed - optional:
             wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
+            # Not its name, which could be a misplaced password.
+            unknown = sorted(self.fields.keys() - needed - optional)
+            if not missing and (meant := get_close_matches(unknown[0], optional, 1)):
+                wrong += f" (did you mean {meant[0]}?)"
             page = (
                 "docs/how-to/hooks.md#rotate-a-database-password"
                 if "type" in self.fields
@@ -66,11 +73,18 @@ class Description:
 
     def read_client_certificate(self) -> tuple[bytes, bytes]:
         """Return the PEM in `certificate_file` and in `key_file`."""
-        chain, key = (self._convert(field, _as_pem) for field in ("certificate_file", "key_file"))
+        chain = self._read_pem("certificate_file", "CERTIFICATE")
+        key = self._read_pem("key_file", "PRIVATE KEY")
         if b"ENCRYPTED" in key:
             # OpenSSL would prompt for the passphrase on the terminal, and block.
             raise HookFailed("the hook's key_file is encrypted; a manager has no passphrase for it")
         return chain, key
+
+    def _read_pem(self, field: str, label: str) -> bytes:
+        content = self.read(field)
+        if f"{label}-----".encode() not in content:
+            raise HookFailed(f"the hook's {field} has no {label.lower()}; save one as PEM in UTF-8")
+        return content
 
     def _convert[T](self, field: str, convert: Callable[[bytes, str], T]) -> T:
         try:
@@ -85,6 +99,8 @@ def parse_fields(content: bytes, name: str) -> dict[str, str]:
         fields = tomllib.loads(decode_text(content, name))
     except InvalidRequest as error:
         raise HookFailed(error.message) from None
+    except tomllib.TOMLDecodeError as error:
+        raise HookFailed(f"{name} is not TOML; see its line {error.lineno}") from None
     except ValueError, RecursionError:  # tomllib raises more than its own error
         raise HookFailed(f"{name} is not TOML") from None
     check_lines(fields, name)
@@ -100,8 +116,3 @@ def check_lines(fields: Mapping[str, object], name: str) -> None:
 def list_files(fields: Mapping[str, str]) -> dict[str, str]:
     """Return the fields that name a file."""
     return {field: name for field, name in fields.items() if field.endswith("_file") and name}
-
-
-def _as_pem(content: bytes, what: str) -> bytes:
-    refuse_nul_bytes(content, what)
-    return content

@@ -4,7 +4,7 @@
                              a password must be generated
     role FILE                prints whether the hook's login is stored and a new password, and then
                              the SQL that creates the role; reads `hook ls --format json`
-    piped FILE DIRECTORY     prints the description, changed to read its password from a pipe
+    copy FILE DIRECTORY NAME prints the description, with NAME as its password_file
     move DIRECTORY           stores the hooks of a hook directory, and erases their files
 
 FILE is a hook's description. A password is generated for PostgreSQL if its `password_file` does not
@@ -21,13 +21,14 @@ from typing import Final
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.features.hook_programs.postgresql_statements import make_verifier
 from strongroom.cluster.features.hook_programs.server import MANUAL, Server, read_server
-from strongroom.cluster.hook.description import Description, list_files, parse_fields
+from strongroom.cluster.hook.description import STORED, Description, list_files, parse_fields
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 
 PASSWORD: Final = "password_file"  # noqa: S105  # a field's name
+NO_FILE: Final = ("-", STORED)
 # The comment marks the role as ours: another role's password is never changed. The first statement
 # prints t if the role gets the new password.
 CREATE_ROLE: Final = """\
@@ -64,7 +65,8 @@ def read_hook(path: Path) -> Server:
         raise HookFailed(f"{path.name} lacks type; see {MANUAL}")
     for field, name in list_files(fields).items():
         try:
-            check_name("piped" if (field, name) == (PASSWORD, "-") else name)
+            if field != PASSWORD or name not in NO_FILE:
+                check_name(name)
         except ClusterError:
             raise HookFailed(f"{field} takes the name of a file beside the description") from None
 
@@ -79,7 +81,7 @@ def read_hook(path: Path) -> Server:
 def check(path: Path) -> str:
     """Return what `small-cluster hook` must know before it restarts the manager."""
     server, file = read_hook(path), read_fields(path).get(PASSWORD, "-")
-    generates = server.type.startswith("postgresql") and file != "-"
+    generates = server.type.startswith("postgresql") and file not in NO_FILE
     generates = generates and not path.with_name(file).exists()
     return f"{server.secret} {server.host} {server.type} {json.dumps(generates)}\n"
 
@@ -109,11 +111,11 @@ def role(path: Path) -> str:
     return f"{json.dumps(bool(with_login))} {password}\n{statements}"
 
 
-def piped(path: Path, directory: Path) -> str:
-    """Return a description whose files are in `directory`, and whose password comes by a pipe."""
+def copy(path: Path, directory: Path, password_file: Path) -> str:
+    """Return a description with another `password_file`, whose other files are in `directory`."""
     fields = read_fields(path)
     fields |= {field: str(directory / name) for field, name in list_files(fields).items()}
-    fields[PASSWORD] = "-"
+    fields[PASSWORD] = str(password_file)
     return "".join(f"{k} = {json.dumps(v, ensure_ascii=False)}\n" for k, v in fields.items())
 
 
@@ -135,8 +137,7 @@ def move(directory: Path) -> str:
         if added.returncode:
             needed |= files
             errors.append(f"{path.name}: {added.stderr.strip()}")
-    # The descriptions first: one without its password could take that of another hook.
-    for path in sorted(directory.iterdir(), key=lambda path: path.suffix != ".toml"):
+    for path in directory.iterdir():
         if path.name not in needed:
             subprocess.run(["shred", "-n", "1", "-u", path], check=True)  # noqa: S603, S607
     if errors:
@@ -149,7 +150,7 @@ def _hook_command(*words: str) -> list[str]:
 
 
 STEPS: Final[dict[str, Callable[..., str]]] = {
-    step.__name__: step for step in (check, role, piped, move)
+    step.__name__: step for step in (check, role, copy, move)
 }
 
 

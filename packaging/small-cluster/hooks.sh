@@ -59,23 +59,25 @@ describe() { # step, further arguments
     run_hook_step "type=bind,\"source=${description%/*}/\",target=/source,readonly" "$describe_step" "/source/${description##*/}" "$@"
 }
 
+add_copy() ( # password_file; the command sees only the working directory and that of the copy
+    copy=$(mktemp -d)
+    trap 'rm -rf "$copy"' EXIT
+    describe copy "${description%/*}/" "$1" >"$copy/$hook_name.toml" </dev/null
+    cd "${description%/*}/" && strongroom hook add --untested "$copy/$hook_name.toml"
+)
+
 # The hook is stored before its test, so that the store has the role's password even if the test fails.
 add_hook_with_role() {
     plan=$(strongroom hook ls --format json </dev/null | describe role)
     first_line=$(printf '%s\n' "$plan" | head -n 1)
     has_login=${first_line% *} password=${first_line#* }
     # With the stored password: a change that the manager refuses must not reach the database.
-    ! $has_login || output=$(strongroom hook add --untested "$description" 2>&1 </dev/null) || fail "${output##*error: }"
+    ! $has_login || output=$(add_copy '(stored)' 2>&1 </dev/null) || fail "${output##*error: }"
     # The official image admits its first user on the local socket.
     is_new=$(printf '%s\n' "$plan" | tail -n +2 | docker exec --interactive "$host" \
         sh -c 'exec psql -X -q -w -A -t -v ON_ERROR_STOP=1 -v VERBOSITY=terse -U "${POSTGRES_USER:-postgres}" postgres') ||
         fail "the hook's role was not created in $host; name another user, or create the role yourself and write password_file = \"-\""
-    if [ "$is_new" = t ]; then
-        copy=$(mktemp -d)
-        trap 'rm -rf "$copy"' EXIT
-        describe piped "${description%/*}/" >"$copy/$hook_name.toml" </dev/null
-        printf '%s\n' "$password" | (cd "${description%/*}/" && strongroom hook add --untested "$copy/$hook_name.toml" >/dev/null)
-    fi
+    [ "$is_new" != t ] || printf '%s\n' "$password" | add_copy - >/dev/null
     strongroom hook test "$hook_name"
 }
 

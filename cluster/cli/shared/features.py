@@ -37,7 +37,7 @@ _HELP_LINES: Final[dict[str, str]] = {
     "events.command": "show who created, changed or removed which objects",
     "sign_on.command": "set up single sign-on with OpenID Connect, LDAP or Active Directory",
     "audit_reports.command": "show, search, verify and export the audit log",
-    "hook_checks.command": "list and test the hooks that change credentials in external systems",
+    "hook_checks.command": "add and test the hooks that change credentials in external systems",
     "adopt.compose": "adopt a Docker Compose project: move its secrets into the cluster",
     "lab.command": "learn on a cluster on this machine: a tour, scenarios and exercises",
     "completion.command": "print the shell completion script for bash, zsh or fish",

@@ -74,6 +74,8 @@ class HookChecks:
         def record(view: View) -> Write:
             return Write(_refresh_others(view, before, others, now.timestamp()), (entry,))
 
+        if others and before is not None:
+            outcome["other_passwords"] = list(others)
         with suppress(errors.Unavailable):  # the operator still needs the result
             await store.update(record)
         return Result(response.status, {**response.body, **outcome})

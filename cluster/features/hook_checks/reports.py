@@ -39,4 +39,5 @@ def print_template(args: Namespace, trials: Sequence[HookTrial]) -> None:
 
 
 def _list_warnings(trial: HookTrial) -> list[str]:
-    return [*cautions.of_login_gap(trial), *filter(None, [trial.get("warning")])]
+    others = trial.get("other_passwords", ())
+    return [*cautions.of_login_gap(trial), *filter(None, [trial.get("warning")]), *others]

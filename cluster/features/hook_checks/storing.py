@@ -1,5 +1,6 @@
 """`strongroom hook add` and `hook rm`. The command reads the files, so that no manager has to."""
 
+import os
 from argparse import Namespace
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,29 +11,46 @@ from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.credentials import VALUE_LIMIT, read_password
 from strongroom.cluster.client.this_release import require_upgraded_managers
 from strongroom.cluster.features.hook_checks.reports import LONGEST_S, print_template, report_tests
-from strongroom.cluster.hook.description import CREDENTIALS, SUFFIX, list_files, parse_fields
+from strongroom.cluster.hook.description import (
+    CREDENTIALS,
+    STORED,
+    SUFFIX,
+    list_files,
+    parse_fields,
+)
 from strongroom.cluster.host.durable import advise_erasing
 from strongroom.cluster.protocol.api import stored_hooks as api
-from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
+from strongroom.cluster.protocol.errors import HookFailed, InvalidName, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 
 _PASSWORD: Final = "password_file"  # noqa: S105  # a field's name
+_HOW: Final = (
+    f'; give a path from the description\'s directory, or "{STORED}" to keep the stored file'
+)
 
 
 def add_hook(args: Namespace) -> int:
     """Store the hook that the file `args.file` describes."""
     path = Path(args.file)
     if path.suffix != SUFFIX:
-        raise InvalidRequest("name a description, such as db.toml; the hook is named after it")
-    name = check_name(path.stem)
+        raise InvalidRequest("name a description that ends in .toml, such as db.toml")
     try:
+        name = check_name(path.stem)
         fields = parse_fields(_read(path, path.name), path.name)
     except HookFailed as error:
         raise InvalidRequest(error.message) from None
+    except InvalidName as error:
+        raise InvalidRequest(f"the hook is named after its file, but {error.message}") from None
     connection = connect(args)
     require_upgraded_managers(connection)  # before somebody types a password
-    paths = {field: path.parent / file for field, file in list_files(fields).items() if file != "-"}
-    files = _read_files(fields, paths)
+    paths = {
+        field: path.parent / os.path.expanduser(file)  # noqa: PTH111  # never raises
+        for field, file in list_files(fields).items()
+        if file != STORED and (field, file) != (_PASSWORD, "-")
+    }
+    files = {field: _read(file, f"the hook's {field}", _HOW) for field, file in paths.items()}
+    if fields.get(_PASSWORD) == "-":
+        files[_PASSWORD] = read_password("-", "password of the hook's user").encode()
     request = api.add_hook(
         name, body=api.HookDraft(fields=fields, files=files, untested=args.untested)
     )
@@ -50,21 +68,7 @@ def add_hook(args: Namespace) -> int:
     return output.ExitCode.DONE
 
 
-def _read_files(fields: Mapping[str, str], paths: Mapping[str, Path]) -> dict[str, bytes]:
-    """Read a description's files. For a missing password, the manager looks for a stored one."""
-    files = {
-        field: _read(path, f"the hook's {field}")
-        for field, path in paths.items()
-        if field != _PASSWORD or path.exists()
-    }
-    if fields.get(_PASSWORD) == "-":
-        files[_PASSWORD] = read_password("-", "password of the hook's user").encode()
-    return files
-
-
 def _warn_of_leftovers(args: Namespace, added: api.HookAdded, paths: Mapping[str, Path]) -> None:
-    if _PASSWORD in paths and not paths[_PASSWORD].exists():
-        output.warn("the password_file does not exist, so the hook has its user's stored password")
     if (down := added["managers_down"]) and not args.untested:
         output.warn(
             f"not tested on {', '.join(map(output.cell, down))}, which is down or locked; once it "
@@ -92,13 +96,13 @@ def _describe_success(args: Namespace, added: api.HookAdded) -> str:
     return f"hook {added['name']} is stored, {result}"
 
 
-def _read(path: Path, what: str) -> bytes:
+def _read(path: Path, what: str, advice: str = "") -> bytes:
     """Return a file's content. Errors omit the path: a password may have been put in its place."""
     try:
         with path.open("rb") as file:
             content = file.read(VALUE_LIMIT + 1)
     except OSError as error:
-        raise InvalidRequest(f"{what} cannot be read: {error.strerror}") from None
+        raise InvalidRequest(f"{what} cannot be read: {error.strerror}{advice}") from None
     if len(content) > VALUE_LIMIT:
         raise InvalidRequest(f"{what} is too large; the limit is {VALUE_LIMIT:,} bytes")
     return content

@@ -19,7 +19,7 @@ from strongroom.cluster.control.operations.hooks import try_hook
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules import stored_hooks
-from strongroom.cluster.hook.description import Description, check_lines, list_files
+from strongroom.cluster.hook.description import STORED, Description, check_lines, list_files
 from strongroom.cluster.hook.directory import check_hook_name
 from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.host.system import Entropy
@@ -38,8 +38,6 @@ from strongroom.cluster.store.steps import Create, Remove, Replace
 from strongroom.cluster.store.view import View
 
 _PASSWORD: Final = "password_file"  # noqa: S105  # a field's name
-_STORED: Final = "(stored)"
-"""What a stored description has in place of a file's name, which means nothing to a manager."""
 _MARGIN_S: Final = 10.0
 """How much longer than the hook's own timeout another manager may take to respond."""
 _POLL_S: Final = 0.5
@@ -122,39 +120,40 @@ class HookStoring:
                 "the description lacks type: only hooks for databases are stored, and an HTTPS "
                 "endpoint belongs in the hook directory; see docs/how-to/hooks.md"
             )
-        if fields.get(_PASSWORD) and _PASSWORD not in files:
-            files[_PASSWORD] = self._find_password(fields)
+        for field, file in list_files(fields).items():
+            if file == STORED:
+                files[field] = self._find_stored_file(name, fields, field)
         if files.keys() != list_files(fields).keys():
             raise errors.InvalidRequest("send the content of each file that the description names")
-        fields |= dict.fromkeys(files, _STORED)
+        fields |= dict.fromkeys(files, STORED)
         hook = HookRecord(id=name, fields=fields, files=files, added_at=self.requests.clock.now_s())
         try:
             check_hook_name(name)
             check_lines(fields, f"hook {name}")
             self.hooks.interpret(stored_hooks.describe(hook))
+            check_name(fields["secret"])
         except errors.HookFailed as error:
             raise errors.InvalidRequest(error.message) from None
-        check_name(fields["secret"])
+        except errors.InvalidName as error:
+            raise errors.InvalidRequest(f"secret of hook {name}: {error.message}") from None
         return hook
 
-    def _find_password(self, fields: dict[str, str]) -> SecretBytes:
-        """Return the newest stored password for the same user at the same server.
+    def _find_stored_file(self, name: str, fields: dict[str, str], field: str) -> SecretBytes:
+        """Return the file that the hook `name` keeps, so that its original can be erased.
 
-        A password's file is deleted after `hook add`, which must stay repeatable.
+        Hooks with the same address and user have one password, of which the newest is right.
         """
+        hooks = [stored.record for stored in self.requests.store.view.hooks.intact()]
+        usable = [hook for hook in hooks if field in hook.files and not hook.is_exposed]
         same = [
             hook
-            for hook in (stored.record for stored in self.requests.store.view.hooks.intact())
-            if _PASSWORD in hook.files
-            and not hook.is_exposed
+            for hook in usable
+            if field == _PASSWORD
             and all(hook.fields[key] == fields.get(key) for key in ("address", "user"))
-        ]
+        ] or [hook for hook in usable if hook.id == name]
         if not same:
-            raise errors.InvalidRequest(
-                "the hook's password_file does not exist; to be asked for the password, or to pipe "
-                'it in, write password_file = "-"'
-            )
-        return SecretBytes(max(same, key=lambda hook: hook.added_at).files[_PASSWORD].reveal())
+            raise errors.InvalidRequest(f"no {field} is stored for this hook; name a file")
+        return SecretBytes(max(same, key=lambda hook: hook.added_at).files[field].reveal())
 
     def _check_replacement(self, view: View, hook: HookRecord) -> None:
         """Raise Conflict unless `hook` may replace what this manager knows by its name."""
@@ -171,6 +170,7 @@ class HookStoring:
         before = installed if stored is None else stored_hooks.describe(stored.record)
         fields = before.fields if isinstance(before, Description) else {}
         stored_hooks.check_change(view, hook.id, fields, hook.fields)
+        stored_hooks.check_account_free(view, hook)
         _refuse_stolen_credentials(view, hook)
 
     async def _test_everywhere(self, hook: HookRecord, *, untested: bool) -> api.HookAdded:
@@ -198,7 +198,10 @@ class HookStoring:
         if untested:
             return {"problem": ""}
         hooks = replace(self.hooks, stored={hook.id: stored_hooks.describe(hook)})
-        return await try_hook(self.requests.store, hooks, hook.id, self.entropy.id())
+        outcome = await try_hook(self.requests.store, hooks, hook.id, self.entropy.id())
+        if self.requests.store.view.secret_by_name(hook.fields["secret"]) is None:
+            outcome["not_checked"] = ""  # as expected: the secret is created after its hook
+        return outcome
 
     async def _test_at(
         self, manager: ManagerRecord, hook: HookRecord, *, untested: bool

@@ -82,7 +82,7 @@ def _report_file(view: View, file: str, description: str, managers: list[str]) -
     if not description:
         when = "If no program of yours reads it, erase it"
     elif view.hooks.get_intact(description.removesuffix(SUFFIX)):
-        when = f"Delete {description}, which the stored hook overrides, and erase the file"
+        when = f"Erase the file, and then delete {description}, which the stored hook overrides"
     else:
         return finding | {"fixes": [_add_hook(description, managers[:1])]}
     erase = fix_on("manager", managers, when, shlex.join(("shred", "-u", file)))

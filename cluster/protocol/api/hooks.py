@@ -49,6 +49,8 @@ class HookOutcome(LoginGap):
     """Why the test failed; empty if the hook works."""
     not_checked: NotRequired[str]
     """Why the hook's test did not attempt to log in to the third party."""
+    other_passwords: NotRequired[list[str]]
+    """The account's passwords that belong to no version, each with the way to remove it."""
     warning: NotRequired[str]
     """How the hook's current settings could cause harm in a rotation; normally empty."""
     missing_sql: NotRequired[MissingSql]

@@ -190,7 +190,7 @@ class RotationBacklog(TypedDict):
     revoked: NotRequired[list[RevokedVersion]]
     other_passwords: NotRequired[list[str]]
     paused: NotRequired[str]
-    """Present if the pause after a restore holds this work up. It says what ends the pause."""
+    """Present if a restore holds this work up. It says what ends the wait."""
 
 
 class RotationStatus(RotationBacklog):

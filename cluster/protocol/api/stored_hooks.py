@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.api.hooks import HookOutcome
 class HookDraft(Body):
     """A hook's description, and the content of its files by field, such as `ca_file`.
 
-    If `files` lacks the `password_file`, the stored password for the same address and user is used.
+    A field with the value `(stored)` needs no content, and keeps the file that is stored.
     With `untested`, no manager contacts the database.
     """
 

@@ -142,6 +142,11 @@ def test_hook_is_not_stored_unless_it_works_on_every_manager(server):
         assert wrong.code == 1
         assert "password authentication failed" in wrong.stderr
 
+        path = admin.home / "db.toml"
+        path.write_text(path.read_text().replace('"-"', '"misspelt"'))
+        add = "hook", "add", "db.toml", "--admin-socket", str(first.admin_socket)
+        assert "password_file cannot be read" in admin.refused(1, *add)
+
         second = cluster.add_manager()
         second.stop()
         second.argv = ["unshare", "--mount", "sh", "-c", WITHOUT_PSQL, "-", *second.argv]
@@ -196,7 +201,8 @@ def test_after_a_theft_a_stored_hook_waits_for_a_new_password(server):
         restored = restore(cluster, new, admin.home / "saved", *flags)
         restored.ok("backup", "lost", "--resume")
         start = len(server.log)
-        restored.ok("secret", "rotate", "db-password", "--generate", "--detach")
+        rotate = "secret", "rotate", "db-password", "--generate", "--timeout", "1s"
+        assert "strongroom hook add" in restored.refused(4, *rotate)
         assert "after a theft" in restored.refused(1, "hook", "test", "db")
         advice = Advice(restored, Code.HOOK_WAITS, new)
         same = add_hook(restored, server, new)

@@ -240,7 +240,7 @@ async def test_hook_file_in_utf_16_is_refused_by_its_name(
     hooks = server.write_hook()
     file = server.directory / name
     file.write_bytes(file.read_text().encode("utf-16"))
-    with pytest.raises(HookFailed, match=f"{shown} is not UTF-8"):
+    with pytest.raises(HookFailed, match=f"{shown} .*UTF-8"):
         hooks.check("party")
 
 

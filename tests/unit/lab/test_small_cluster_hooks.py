@@ -84,8 +84,8 @@ def test_role_keeps_its_password_only_for_another_hook_that_works_with_it(
     assert f"ELSIF {is_alone} THEN" in plan
 
 
-def test_piped_description_names_the_other_files_where_the_user_has_them(run, tmp_path):
-    piped = run("piped", write_description(tmp_path, ca_file="ca.crt"), '/home/zoë/"shop"')
+def test_copied_description_names_the_other_files_where_the_user_has_them(run, tmp_path):
+    piped = run("copy", write_description(tmp_path, ca_file="ca.crt"), '/home/zoë/"shop"', "-")
     changes = {"ca_file": '/home/zoë/"shop"/ca.crt', "password_file": "-"}
     assert tomllib.loads(piped) == FIELDS | changes
 

@@ -70,8 +70,8 @@ def _show_hook_fields(fields: dict[str, str]) -> Shown:
     return _show({key: text for key, text in fields.items() if not key.endswith("_file")})
 
 
-def _hide_each(files: Mapping[str, object]) -> Shown:
-    return {field: Hidden(content) for field, content in files.items()}
+def _hide_file(name: str, files: Mapping[str, object]) -> Shown:
+    return _hide(files.get(name))
 
 
 def _show_levels(levels: Mapping[str, members.Level]) -> Shown:
@@ -248,7 +248,10 @@ SETTINGS: Final[Mapping[type[msgspec.Struct], tuple[Setting, ...]]] = {
     ),
     hooks.HookRecord: (
         Setting("fields", "setting", _show_hook_fields),
-        Setting("files", "file", _hide_each),
+        *(
+            Setting("files", f"{name}-file", partial(_hide_file, f"{name}_file"))
+            for name in ("password", "ca", "certificate", "key")
+        ),
         Setting("is_exposed", "waiting"),
     ),
     signing.SigningKeyRecord: (*_plain("operator fingerprint waiting"),),

@@ -50,6 +50,7 @@ def test_rotation_hook_requires_tls_for_a_remote_database_unless_explicitly_turn
         ({"address": "db:70000"}, "port above 65535"),
         ({"address": "db host=other"}, "HOST:PORT"),
         ({"ca_file": "a\\u0000"}, "takes a string of one line"),
+        ({"pasword_file": "-"}, "did you mean password_file"),
         ({"port": "1"}, "has a field that hooks do not know"),
         ({"ca_file": "db.password"}, "ca_file holds no certificate"),
         ({"ca_file": "missing.crt"}, "ca_file cannot be read"),
@@ -109,7 +110,7 @@ def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
     (directory / "forgotten").write_text("#!/bin/sh")
     listed = {name: (kind, problem) for name, kind, problem in hooks.listed()}
     assert listed["db"] == ("redis", "")
-    assert listed["broken"] == ("", "broken.toml is not TOML")
+    assert listed["broken"] == ("", "broken.toml is not TOML; see its line 1")
     assert "chmod 0755" in listed["forgotten"][1]
     assert listed.keys() == {"db", "broken", "forgotten"}
 

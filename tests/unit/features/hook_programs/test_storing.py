@@ -84,7 +84,7 @@ async def test_admin_cannot_point_a_hook_at_their_own_server(site, monkeypatch):
 async def test_manager_opens_no_path_of_a_stored_description(site, tmp_path):
     (tmp_path / "other").write_text("on the disk")
     (tmp_path / "other").chmod(0o600)
-    with pytest.raises(InvalidRequest, match="does not exist"):
+    with pytest.raises(InvalidRequest, match="content of each file"):
         await site.add(files={}, password_file=str(tmp_path / "other"))
     with pytest.raises(InvalidRequest, match="content of each file"):
         await site.add(ca_file=str(Authority().write(tmp_path)))
@@ -110,13 +110,34 @@ async def test_draft_for_another_manager_opens_only_under_its_own_name(site):
         store.open_draft(Kind.HOOK, "other", sealed)
 
 
-async def test_missing_password_is_taken_only_from_a_hook_with_the_same_address_and_user(site):
+async def test_stored_password_is_kept_for_the_hook_and_for_the_same_login(site):
+    keep = {"files": {}, "password_file": "(stored)"}
     await site.add()
-    await site.add("second", files={}, account="shop", secret="shop")
-    assert site.hooks.find("second").read_password() == "c4n4ry"
-    for changed in ({"address": "127.0.0.1"}, {"user": "other"}):
-        with pytest.raises(InvalidRequest, match="does not exist"):
-            await site.add(files={}, **changed)
+    await site.add("second", account="shop", secret="shop", **keep)
+    await site.add(address="127.0.0.1", **keep)
+    assert {site.hooks.find(name).read_password() for name in ("db", "second")} == {"c4n4ry"}
+    for changed in ({"address": "127.0.0.2"}, {"user": "other"}):
+        with pytest.raises(InvalidRequest, match="no password_file is stored"):
+            await site.add("third", **keep, **changed)
+
+
+@pytest.mark.parametrize("kind", ["redis", "mariadb", "postgresql-one-role"])
+async def test_second_secret_for_the_same_account_is_refused(site, kind):
+    await site.add(type=kind)
+    with pytest.raises(Conflict, match="hook 'db' already changes"):
+        await site.add("copy", type=kind, secret="other")
+    await site.add("renamed", type=kind)
+    await site.add("roles", type="postgresql", secret="other")
+
+
+async def test_swapped_certificate_and_key_are_named(site, tmp_path):
+    await site.add()
+    authority = Authority()
+    chain, key = authority.issue(tmp_path, "client", server=False)
+    paths = {"ca_file": authority.write(tmp_path), "certificate_file": key, "key_file": chain}
+    files = {field: path.read_bytes() for field, path in paths.items()}
+    with pytest.raises(InvalidRequest, match="certificate_file has no certificate"):
+        await site.add(files=files, password_file="(stored)", **dict.fromkeys(files, "file"))
 
 
 @pytest.mark.parametrize("is_stored", [True, False], ids=["stored", "in the directory"])
@@ -190,8 +211,8 @@ async def test_stolen_password_and_key_are_recognised_however_they_are_saved(sit
         await add(b"\xef\xbb\xbfold\r\n", issue("new"))
     with pytest.raises(Conflict, match="this client key too"):
         await add(b"new", stolen | {"key_file": stolen["key_file"].replace(b"\n", b"\r\n")})
-    with pytest.raises(InvalidRequest, match="does not exist"):
-        await site.add(files={})
+    with pytest.raises(InvalidRequest, match="no password_file is stored"):
+        await site.add(files={}, password_file="(stored)")
     await add(b"new", issue("new"))
     site.hooks.check("db")
 
