@@ -14,6 +14,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, cast
 
+import msgspec
+
 from strongroom.cluster.control.operations import upgrade
 from strongroom.cluster.control.operations.hooks import try_hook
 from strongroom.cluster.control.policy import Action, Resource
@@ -77,7 +79,12 @@ class HookStoring:
         def decide(view: View) -> Decision[api.HookAdded]:
             self._check_replacement(view, hook)
             stored = view.hooks.get(name)
-            return Decision([Create(hook) if stored is None else Replace(stored, hook)], result)
+            if stored is None:
+                return Decision([Create(hook)], result)
+            is_same = (
+                msgspec.structs.replace(hook, added_at=stored.record.added_at) == stored.record
+            )
+            return Decision([] if is_same else [Replace(stored, hook)], result)
 
         context = context.with_option("untested", body.untested)
         return await self.requests.run_once(context, Action.HOOK_ADD, resource, decide)

@@ -108,7 +108,8 @@ def check_entries(line, entries):
 def _is_named(name, line, words):
     if (start := _look_up(UNNAMED, line)) is not None:
         return name.startswith(start)
-    return name in words or name.partition("/")[2] in words
+    # A hook is named after its file.
+    return name in words or name.partition("/")[2] in (w.removesuffix(".toml") for w in words)
 
 
 def _list_settings(words):

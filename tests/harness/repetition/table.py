@@ -182,7 +182,7 @@ SIMULATED = {
         "secret rotate db --generate password",
         "secret rotate session --generate",
         steps.erase_manager,
-        Refused(_RESTORE, _HAS_CLUSTER),
+        Refused(_RESTORE, _HAS_CLUSTER, advice=_RENEW),
         "context use restored",
         steps.wait,
         Unchanged("backup lost --resume"),

@@ -79,8 +79,9 @@ def test_timeout_tests_cover_every_command_with_a_timeout_flag():
         if any("--timeout" in action.option_strings for action in actions_of(parser))
     }
     listed = {tuple(word for word in line.split() if word[0] != "-")[:2] for line in WAITS}
-    # That command needs Docker, and waits with the code of `compose up`.
-    assert offered == listed | {("compose", "adopt")}
+    # `compose adopt` needs Docker, and waits with the code of `compose up`. `backup lost` needs a
+    # restore; test_repairs_restore.py tests its timeout, but not with frozen managers.
+    assert offered == listed | {("compose", "adopt"), ("backup", "lost")}
 
 
 @pytest.mark.parametrize(
