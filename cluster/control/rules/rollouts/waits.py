@@ -7,23 +7,56 @@ is not always allowed to see the services that use it.
 from collections.abc import Iterator
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.control.rules.placement.shortages import shortage_reason
 from strongroom.cluster.control.rules.recovery.restored import list_retained
 from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.task_states import TIMEOUTS
-from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.deliveries import (
+    RolloutRecord,
+    RolloutState,
+    RolloutTarget,
+    TargetState,
+)
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import View
 
 _NAMED: Final = 5
 _OVER: Final = frozenset({TargetState.DONE, TargetState.GONE, TargetState.BACK})
+_GOING_BACK: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
 
 def list_nodes_down(view: View, rollout: RolloutRecord) -> list[str]:
     """Return the names of the disconnected nodes that `rollout` has not updated yet."""
     lacking = (target for target in rollout.targets if target.state not in _OVER)
     return _names(view, [target for target in lacking if not _is_ready(view, target)])
+
+
+def goes_back(rollout: RolloutRecord) -> bool:
+    """Return whether `rollout` was started as a rollback, or has turned into one."""
+    return rollout.is_rollback or rollout.state in _GOING_BACK
+
+
+def with_only_observed(view: View, rollout: RolloutRecord) -> RolloutRecord:
+    """Return a rollout as it is shown: without the success of tasks whose nodes were down.
+
+    A rollback does not wait for a node whose last report has the version that returns, or the node
+    would hold up the repair. But nobody has seen what that node has now.
+    """
+
+    def show(target: RolloutTarget) -> RolloutTarget:
+        if target.state not in {TargetState.DONE, TargetState.BACK} or target.released_at is None:
+            return target
+        status = view.node_statuses.get_intact(target.node_id)
+        if _is_ready(view, target) or (status is not None and status.record.since > target.at):
+            return target
+        return msgspec.structs.replace(target, state=TargetState.UNREACHABLE)
+
+    if not goes_back(rollout):
+        return rollout
+    return msgspec.structs.replace(rollout, targets=tuple(map(show, rollout.targets)))
 
 
 def explain(view: View, rollout: RolloutRecord) -> str:
