@@ -81,12 +81,24 @@ def advise_new_token(context: Context) -> str:
     )
 
 
-def advise_new_admin(context: Context | None) -> str:
-    """Return advice on creating a new admin after the last admin was removed.
+def advise_refused_admin(context: Context) -> str:
+    """Return how an admin gets back in if there is no other admin to ask.
 
-    `context` is the removed admin's context, if known.
+    A manager does not tell a refused caller whether their operator still exists, and no command
+    serves both cases. So each piece of advice names the event after which it works.
     """
-    if context is not None and context.sign_on is None:
+    removed = f"if the last admin was removed, {_advise_new_admin(context)}"
+    if context.sign_on is not None:
+        return removed
+    return (
+        f"if a restore made {context.operator} the admin, choose its new context from `strongroom "
+        f"context ls`, or run `strongroom operator renew {context.operator} --context "
+        f"{context.name}` as root on a manager; {removed}"
+    )
+
+
+def _advise_new_admin(context: Context) -> str:
+    if context.sign_on is None:
         name, enrol = context.operator, f"--again --context {context.name}"
     else:
         name, enrol = "NAME", "--manager HOST:7444 --context NEW_NAME"
