@@ -168,9 +168,12 @@ def _rotate(args: Namespace, connection: Connection) -> ExitCode:
             row["detail"] = row["detail"] if row["outcome"] == _ROTATING else ""
             row["outcome"] = _ROTATED
     _report(args, connection, found)
-    if failed := sorted([*failed, *found.get("not_started", ())]):
-        why = f"not rotated: {join_first(failed, _NAMED)}"
-        return complain(f"{why}; remove the cause in the column NEXT, and run this command again")
+    failed = sorted([*failed, *found.get("not_started", ())])
+    if causes := _describe_not_rotated(found, failed):
+        return complain(f"{causes}, and run this command again")
+    if not started:
+        why = "no listed secret is one to rotate by its schedule; see the column NEXT"
+        warn(f"nothing was rotated: {why if found['lost'] else 'no secret is listed'}")
     if not args.detach and (waiting := sorted({row["secret"] for row in started} - ended.keys())):
         why = (
             f"still rotating after {args.timeout:g} s: {join_first(waiting, _NAMED)}; the "
@@ -178,6 +181,24 @@ def _rotate(args: Namespace, connection: Connection) -> ExitCode:
         )
         return complain(why, ExitCode.STILL_WAITING)
     return ExitCode.DONE
+
+
+def _describe_not_rotated(found: api.LostList, failed: Sequence[str]) -> str:
+    """Return which secrets with a schedule were not rotated and what to do about it, or ""."""
+    causes = []
+    if failed:
+        names = join_first(failed, _NAMED)
+        causes.append(f"not rotated: {names}; remove the cause in the column NEXT")
+    if left := found.get("awaiting_admission"):
+        reporting = {
+            node for row in found["lost"] if row["secret"] in left for node in row["nodes"]
+        }
+        nodes = " ".join(sorted(reporting.intersection(found["waiting"]))[:_NAMED])
+        causes.append(
+            f"not rotated: {join_first(left, _NAMED)}, because only nodes that await admission "
+            f"report the lost versions; if you trust them, run `strongroom node admit {nodes}`"
+        )
+    return "; ".join(causes)
 
 
 def _wait(args: Namespace, connection: Connection, names: set[str]) -> dict[str, Rotation]:

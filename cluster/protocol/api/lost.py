@@ -76,6 +76,8 @@ class LostList(TypedDict):
     """The latest rotation of each secret that the request has named, if it has one."""
     not_started: NotRequired[list[str]]
     """The secrets whose rotation the request could not start. Their rows say why."""
+    awaiting_admission: NotRequired[list[str]]
+    """The secrets that the request left only because no node that reports them is admitted."""
 
 
 class Discard(Body):

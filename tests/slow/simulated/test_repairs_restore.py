@@ -136,6 +136,24 @@ def test_rotation_of_lost_versions_exits_with_its_result(site, step, is_root):
     assert site.logs_in()
 
 
+def test_advice_for_a_context_from_before_the_restore_makes_it_work_again(site):
+    before = site.admin.shell
+    restore(site)
+    listing, renewal, *_ = re.findall("`strongroom ([^`]+)`", before.refused(3, "secret", "ls"))
+    before.ok(*listing.split())
+    before.ok(*renewal.split(), "--admin-socket", str(site.cluster.managers[0].admin_socket))
+    assert before.ok("secret", "ls", "-q") == site.admin.run_ok("secret ls -q")
+
+
+def test_rotation_of_lost_versions_fails_until_their_node_is_admitted_as_it_advises(site):
+    restore(site, ROTATE)
+    refusal = site.admin.shell.refused(1, "backup", "lost", "--rotate")
+    site.admin.run_ok(re.findall("`strongroom (node admit [^`]+)`", refusal)[-1])
+    site.wait(30)
+    site.admin.run_ok("backup lost --rotate")
+    assert site.logs_in()
+
+
 def test_rotation_of_lost_versions_that_outlasts_the_timeout_is_no_success(site):
     restore(site, ROTATE)
     admit_node(site)

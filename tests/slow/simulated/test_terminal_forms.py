@@ -77,5 +77,5 @@ def test_terminal_gets_help_for_mistakes_and_names_in_advice(tmp_path):
     assert "--help" not in mistyped.screen
     assert "least loaded" not in tasks.screen
     assert listed.screen.split()[-1] == "paused"
-    assert "`strongroom secret rotate db`" in eviction.screen
+    assert "`strongroom secret rotate db FILE`" in eviction.screen
     assert re.search(r"the next rotation is at \d{4}-\d\d-\d\d \d\d:\d\d", scheduled.screen)
