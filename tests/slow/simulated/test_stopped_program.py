@@ -125,3 +125,16 @@ def test_paused_urgent_rotation_says_how_to_revoke_the_leaked_password(prepare):
     assert not trial.is_old_value_revoked()
     assert trial.run(revoke).code == 6
     assert trial.party.accepted == {trial.agent.read("web", "V")}
+
+
+def test_rollback_awaits_no_proof_from_a_program_whose_node_is_down(prepare):
+    trial = prepare("rotate none unchecked")
+    trial.run_ok("secret rotate web-v new --detach")
+    time.sleep(2)  # the restarted program is not yet proven
+    trial.agent.stop()
+    time.sleep(20)
+    assert trial.run("secret rotate web-v old --timeout 1s").code == 4
+    done = trial.run("secret rollback web-v --to 2")
+    assert done.code == 0
+    assert "not yet proven" not in done.stderr
+    assert f"down: {trial.agent.name}" in done.stderr
