@@ -71,3 +71,8 @@ def test_quoted_command_fills_in_other_fields_only_if_any_text_counts_as_a_name(
 @pytest.mark.threat("T-88")
 def test_hostile_text_yields_no_element_but_code(message):
     assert "<" not in str(advise(PROD, message)).replace("<code>", "").replace("</code>", "")
+
+
+def test_reason_names_an_operator_as_a_terminal_does():
+    reason = "node n1 was removed by spiffe://prod.strongroom/operator/ada"
+    assert PROD.quoted(reason) == "node n1 was removed by operator/ada"
