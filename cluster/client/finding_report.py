@@ -84,7 +84,7 @@ def _is_unhealthy(finding: Finding) -> bool:
 
 
 def _describe_effects(effects: Sequence[Finding]) -> list[str]:
-    """Return a sentence for each effect, but only one for the services that lack a dead node."""
+    """Return a sentence for each effect, but only one for the services that lack nodes."""
     names, texts = [], []
     for effect in effects:
         if effect.get("code") == Code.SERVICE_LACKS_TASKS and effect["objects"][0]["name"]:
@@ -123,11 +123,6 @@ def _rank(finding: Finding) -> tuple[bool, bool, int]:
 def is_exposure(finding: Finding) -> bool:
     """Return whether a finding is about secrets that an evicted node or a thief may have."""
     return finding.get("code") == Code.SECRET_EXPOSED
-
-
-def describe_problem(problem: Problem) -> str:
-    """Return the text of a problem, followed by its effects."""
-    return ". ".join([describe_finding(problem), *problem["effects"]])
 
 
 def describe_finding(finding: Finding) -> str:
