@@ -15,8 +15,8 @@ from strongroom.cluster.control.rules.services.verdicts import judge_task
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.machine_fixes import fix_on
-from strongroom.cluster.protocol.task_states import State
-from strongroom.cluster.store.records.deliveries import RolloutRecord
+from strongroom.cluster.protocol.task_states import Doubt, Failure, State
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
 from strongroom.cluster.store.records.services import ServiceRecord, SpecResult
 from strongroom.cluster.store.view import View
 
@@ -59,11 +59,22 @@ def _list_stopped(view: View, service: ServiceRecord) -> list[str]:
 
 
 def propose_new_value(view: View, rollout: RolloutRecord) -> Fix | None:
-    """Return the command that replaces a value with which no program has worked, or None."""
-    if outcomes.find_failure_start(view, rollout) is None:
+    """Return the command that goes forward from a change with which programs fail, or None."""
+    # A rollback has no last good version, so only the crash shows that it has failed.
+    if outcomes.find_failure_start(view, rollout) is None and not _has_crashed(view, rollout):
         return None
     when = f"If the value of secret {rollout.name} is wrong, replace it"
+    if (secret := view.secrets.get_intact(rollout.secret_id or "")) is None:
+        when = "There is no safe way back from its last change. If a file is wrong, replace it"
+    elif (primary := secret.record.primary).number < max(v.number for v in secret.record.versions):
+        when = f"The rollback to version {primary.number} has not helped. {when}"
     return {"when": when, "command": outcomes.propose_new_value(view, rollout)}
+
+
+def _has_crashed(view: View, rollout: RolloutRecord) -> bool:
+    if rollout.state is RolloutState.FAILED:
+        return any(target.failure is Failure.RESTART_FAILED for target in rollout.targets)
+    return any(doubt is Doubt.RESTART_FAILED for _, doubt in outcomes.list_doubts(view, rollout))
 
 
 def _undo_rotation(view: View, rollout: RolloutRecord) -> Fix | None:

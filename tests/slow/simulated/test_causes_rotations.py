@@ -5,6 +5,7 @@ import time
 import pytest
 
 from strongroom.cluster.protocol.finding_codes import Code
+from tests.harness.clusters.verdicts import CHANGES
 from tests.harness.documentation.advice import Advice, list_findings
 from tests.harness.simulation.hooked import PERIOD_S, site
 from tests.harness.simulation.trials import prepare
@@ -62,3 +63,50 @@ def test_status_check_fails_after_a_rollback_that_no_operator_has_seen(prepare):
     time.sleep(120)
     assert trial.ask_program() == "old"
     assert list_findings(trial.shell, Code.ROTATION_FAILED)
+
+
+@pytest.mark.parametrize("check", ["unchecked", "process"])
+@pytest.mark.parametrize("change", ["rotate", "hook"])
+def test_failed_rollback_is_one_problem_that_a_new_value_ends(prepare, change, check):
+    trial = prepare(f"{change} crash {check}")
+    trial.program.crashes_with = lambda _: True
+    assert trial.run(CHANGES[change]).code == 6
+    assert trial.run("secret rollback web-v --to 1").code == 6
+    time.sleep(30)
+    (problem,) = list_problems(trial)
+    assert "secret web-v" in problem
+    assert "rollback to version 1" in problem
+    assert "`strongroom secret rotate web-v " in problem
+    assert "secret rollback" not in problem
+    trial.program.crashes_with = lambda value: value == "old"
+    Advice(trial.shell, Code.PROGRAM_OUTDATED).follow(FILE="new")
+    time.sleep(30)
+    assert trial.ask_program() == "new"
+    trial.run_ok("status --check")
+
+
+@pytest.mark.parametrize("check", ["unchecked", "command"])
+@pytest.mark.parametrize("change", ["secret-rollback", "rollout-rollback"])
+def test_status_offers_the_repair_that_a_failed_rollback_has_named(prepare, change, check):
+    trial = prepare(f"{change} crash {check}")
+    done = trial.run(CHANGES[change])
+    assert done.code == 6
+    time.sleep(30)
+    (repair,) = Advice(trial.shell, Code.PROGRAM_OUTDATED).finding["fixes"]
+    assert f"`{repair['command']}`" in done.stderr
+    assert len(list_problems(trial)) == 1
+
+
+def test_failed_service_rollback_after_a_failed_update_is_repaired_by_another_file(prepare):
+    trial = prepare("update crash unchecked")
+    trial.program.crashes_with = lambda _: True
+    assert trial.run(CHANGES["update"]).code == 6
+    assert trial.run("service rollback web").code == 6
+    time.sleep(30)
+    trial.program.crashes_with = lambda value: value == "old"
+    file = {"source=SECRET,target=FILE": "source=web-new,target=V"}
+    advice = Advice(trial.shell, Code.PROGRAM_OUTDATED)
+    assert "service update web" in advice.repairs[0]
+    advice.follow(**file)
+    advice.wait_until_gone()
+    assert trial.ask_program() == "new"

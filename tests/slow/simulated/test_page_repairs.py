@@ -118,3 +118,13 @@ def test_failed_rotation_under_an_update_policy_links_to_a_form_that_repairs_it(
 def test_failed_urgent_rotation_links_to_the_form_for_a_new_value(fail, change, check):
     fail(change, check)
     assert 'href="/edit/rotate?secret=web-v' in draw("/")
+
+
+def test_attention_links_to_rotate_after_a_failed_rollback(fail):
+    trial = fail("rotate", "unchecked")
+    trial.program.crashes_with = lambda _: True
+    assert trial.run("secret rollback web-v --to 1").code == 6
+    page = draw("/")
+    assert 'href="/edit/rotate?secret=web-v&source=typed"' in page
+    assert "The rollback to version 1 has not helped" in page
+    assert not find_repairs()
