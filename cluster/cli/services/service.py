@@ -234,7 +234,7 @@ def _remove(args: Namespace) -> int:
         result = response if service is None else {**response, "spec": service["spec"]}
         output.print_result(args, result, f"service {name} removed", name=response.get("name"))
         if service is not None:
-            if service.get("tasks_running"):
+            if service.get("tasks_running") or service.get("tasks_failing"):
                 loss = "its files are erased, also for programs that still run"
                 changes.print_changes(args, [loss])
             if changes.is_wanted(args):

@@ -13,13 +13,14 @@ import zlib
 from collections.abc import Iterable, Sequence
 from typing import Final, NotRequired, TypedDict
 
-from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
-from strongroom.cluster.control.rules.findings import about
+from strongroom.cluster.control.policy import Principal, in_reach
+from strongroom.cluster.control.rules.findings import about, sees_nodes
 from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.protocol.api.status import Cause, Finding
 from strongroom.cluster.protocol.finding_codes import FAILED_CHANGE, Code
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.members import UNRESPONSIVE, NodeRecord, NodeState
+from strongroom.cluster.store.suspensions import DELIVERIES
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
@@ -65,10 +66,10 @@ def find_absence(view: View, node: NodeRecord) -> Code | None:
     return Code.NODE_DOWN if stored.record.state is NodeState.DOWN else None
 
 
-def _find_hang(view: View, node: NodeRecord) -> Code | None:
-    stored = view.node_statuses.get(node.id)
-    is_hung = stored is not None and stored.record.shown_state == UNRESPONSIVE
-    return Code.NODE_ACKNOWLEDGES_NOTHING if is_hung else None
+def is_hung(view: View, node_id: str) -> bool:
+    """Return whether a node has a session, but acknowledges nothing."""
+    stored = view.node_statuses.get_intact(node_id)
+    return stored is not None and stored.record.shown_state == UNRESPONSIVE
 
 
 def blame_nodes(view: View, principal: Principal | None, nodes: Iterable[NodeRecord]) -> Link:
@@ -76,14 +77,17 @@ def blame_nodes(view: View, principal: Principal | None, nodes: Iterable[NodeRec
     names: set[str] = set()
     code = None
     for node in nodes:
-        own = find_absence(view, node) or _find_hang(view, node)
+        hang = Code.NODE_ACKNOWLEDGES_NOTHING if is_hung(view, node.id) else None
+        own = find_absence(view, node) or hang
         if own is None or code not in {None, own}:
             return {}
         code = own
         names.add(node.name)
     if code is None:
         return {}
-    may_name = principal is not None and (sees_all(principal) or principal.role is Role.LOCAL_ROOT)
+    if code is Code.NODE_ACKNOWLEDGES_NOTHING and DELIVERIES in view.suspensions.reasons:
+        return BLAME_DAMAGE
+    may_name = principal is not None and sees_nodes(principal)
     objects = [about("node", name) for name in sorted(names)[:MAX_NAMED] if may_name]
     return {"group": code.value, "cause": {"code": code.value, "objects": objects}}
 

@@ -12,11 +12,17 @@ Three fields of a finding need care:
 import shlex
 from typing import Final
 
+from strongroom.cluster.control.policy import Principal, Role, sees_all
 from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 
 ASK_AN_ADMIN: Final = "an admin sees which"
 """The hint that `status` prints when a problem affects objects that the operator cannot see."""
+
+
+def sees_nodes(principal: Principal) -> bool:
+    """Return whether findings may name nodes to `principal`, and offer commands for them."""
+    return sees_all(principal) or principal.role is Role.LOCAL_ROOT
 
 
 def about(kind: str, name: str = "") -> FindingObject:

@@ -15,7 +15,7 @@ from datetime import datetime
 from typing import Final
 
 from strongroom.cluster.control.operations.rollouts import rollout_resource
-from strongroom.cluster.control.policy import Principal, Role, in_reach, sees_all
+from strongroom.cluster.control.policy import Principal, in_reach, sees_all
 from strongroom.cluster.control.rules import causes, findings, responses
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.exposure import exposed_parts
@@ -379,7 +379,7 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
     ):
         names = sorted(node.name for node in down if node.waits is waits)
         code = Code.NODE_AWAITS_ADMISSION if waits else Code.NODE_DOWN
-        if names and (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+        if names and findings.sees_nodes(principal):
             finding = findings.unhealthy(
                 code,
                 f"{what}: {len(names)} ({join_first(names, MAX_NAMED)})",
@@ -402,7 +402,7 @@ def agents_too_old(view: View, principal: Principal) -> Iterator[Finding]:
     if not versions:
         return
     problem = f"nodes that are refused because their agents are too old: {len(versions)}"
-    if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
+    if not findings.sees_nodes(principal):
         yield findings.unhealthy(Code.NODE_AGENT_TOO_OLD, problem, step=findings.ASK_AN_ADMIN)
         return
     names = sorted(versions)

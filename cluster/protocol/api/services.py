@@ -42,9 +42,9 @@ class Service(SignedBy):
     previous_spec: ServiceSpec | None
     spec_number: int
     tasks_running: int
-    """The number of tasks that are placed on nodes that are not down."""
+    """The number of tasks that are placed on nodes that are neither down nor unresponsive."""
     tasks_failing: NotRequired[int]
-    """The number of tasks that report a failure, or whose node is down."""
+    """The number of tasks that report a failure, or whose node is down or unresponsive."""
     tasks_desired: int
     created_at: str
     updated_at: str

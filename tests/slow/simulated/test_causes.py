@@ -82,6 +82,24 @@ def test_rollout_that_an_unresponsive_node_has_paused_belongs_to_that_problem(cl
         assert len(list_problems(admin)) == 1
 
 
+@pytest.mark.parametrize("flags", ["", "--global"])
+def test_unresponsive_node_is_reported_like_a_dead_one(cluster, admin, flags):
+    bob = enrol_member(cluster, admin)
+    admin.run_ok(f"service create shop --secret db --label team=shop {flags}")
+    with cluster.members.isolated("n1"):
+        admin.run_ok("secret rotate db --detach", b"two")
+        wait_until(lambda: admin.shell.json("status")["nodes"].get("unresponsive"), "n1 hangs")
+        assert "n1" not in bob.run_ok("status --format json")
+        (problem,) = list_problems(bob)
+        assert problem.endswith("; an admin sees which. Service shop lacks nodes")
+        assert f"0/{'global' if flags else 1} (1 failing)" in bob.run_ok("service ls")
+        (problem,) = list_problems(admin)
+        assert "Services shop, web lack nodes" in problem
+        assert "On node n1" in problem
+        assert len(list_local_problems(admin, cluster.managers[0])) == 1
+    wait_until(lambda: not list_problems(admin), "n1 responds again")
+
+
 def test_lost_majority_is_one_problem_whose_repair_brings_it_back(cluster, admin):
     for _ in range(2):
         cluster.join_manager(cluster.add_manager())
@@ -101,6 +119,18 @@ def test_lost_majority_is_one_problem_whose_repair_brings_it_back(cluster, admin
     advice.follow(cluster.unlock_key.encode())
     advice.wait_until_gone()
     admin.run_ok("secret rotate db", b"two")
+
+
+@pytest.mark.parametrize("after_s", [0, 2, 4])
+def test_lost_majority_is_one_problem_from_the_start(cluster, admin, after_s):
+    for _ in range(2):
+        cluster.join_manager(cluster.add_manager())
+    for manager in cluster.managers[1:]:
+        manager.stop()
+    time.sleep(after_s)
+    (problem,) = list_problems(admin)
+    assert "reaches no majority" in problem
+    assert "`sudo strongroom unlock --detach`" in problem
 
 
 def test_two_dead_managers_of_five_are_two_problems(cluster, admin):

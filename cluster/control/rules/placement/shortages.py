@@ -229,10 +229,18 @@ def _explain_obstacle_among(
 
 
 def short_of_tasks(view: View, service: ServiceRecord) -> bool:
-    """Return whether a service has too few tasks. Tasks on nodes that are down do not count."""
-    up = len(view.tasks_of_service(ServiceId(service.id))) - _count_down(view, service)
+    """Return whether a service has too few tasks on nodes that are not down or unresponsive."""
+    away = _count_down(view, service) + len(_list_hung(view, service))
+    up = len(view.tasks_of_service(ServiceId(service.id))) - away
     # A global service is to run wherever it fits, but at least somewhere.
     return up < (1 if service.spec.replicas is None else service.spec.replicas)
+
+
+def _list_hung(view: View, service: ServiceRecord) -> list[NodeRecord]:
+    """Return the unresponsive nodes that have a task of a service."""
+    node_ids = (task.record.node_id for task in view.tasks_of_service(ServiceId(service.id)))
+    hung = frozenset(node_id for node_id in node_ids if causes.is_hung(view, node_id))
+    return [stored.record for stored in view.nodes.intact(hung)] if hung else []
 
 
 def _count_down(view: View, service: ServiceRecord) -> int:
@@ -253,7 +261,10 @@ def shortages(
     nodes = (stored.record for stored in view.nodes.values()) if short else ()
     absent = {node.id: node for node in nodes if causes.find_absence(view, node)}
     for service in short[:named]:
-        if service.spec.replicas is None:
+        if hung := _list_hung(view, service):
+            reason = f"tasks on unresponsive nodes do not move, and it has {len(hung)}"
+            reason = "; ".join(filter(None, (shortage_reason(view, service), reason)))
+        elif service.spec.replicas is None:
             statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
             reason = f"it runs on no node: {_explain_obstacle(view, service, statuses)}"
         else:
@@ -279,7 +290,11 @@ def shortages(
 def _find_awaited(
     view: View, service: ServiceRecord, absent: Mapping[str, NodeRecord]
 ) -> list[NodeRecord]:
-    """Return nodes of `absent` whose return would give a service all its tasks, or none."""
+    """Return nodes whose return would give a service all its tasks, or none.
+
+    These are nodes of `absent`, and unresponsive nodes that have one of its tasks.
+    """
+    absent = {**absent, **{node.id: node for node in _list_hung(view, service)}}
     if not absent:
         return []
     placed = {str(task.record.node_id) for task in view.tasks_of_service(ServiceId(service.id))}

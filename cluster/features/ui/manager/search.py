@@ -16,6 +16,7 @@ from strongroom.cluster.control.operations.configs import CONFIGS
 from strongroom.cluster.control.operations.nodes import node_response
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules import responses
+from strongroom.cluster.control.rules.causes import is_hung
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.placement.shortages import short_of_tasks
 from strongroom.cluster.control.rules.rotations import reports
@@ -211,8 +212,11 @@ def _services(view: View, principal: policy.Principal) -> _Searched[ServiceRecor
 
 
 def _shortage(view: View, service: ServiceRecord) -> str:
-    placed = len(view.tasks_of_service(ServiceId(service.id)))
-    return "node down" if placed >= (service.spec.replicas or 1) else "lacks nodes"
+    tasks = view.tasks_of_service(ServiceId(service.id))
+    if len(tasks) < (service.spec.replicas or 1):
+        return "lacks nodes"
+    hangs = any(is_hung(view, task.record.node_id) for task in tasks)
+    return "node unresponsive" if hangs else "node down"
 
 
 def _nodes(view: View, principal: policy.Principal) -> _Searched[NodeRecord]:

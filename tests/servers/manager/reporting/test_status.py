@@ -521,6 +521,19 @@ async def test_status_reports_two_agents_running_as_same_node(cluster: Initialis
     assert any("two agents run as node n1" in why for why in await fetch_findings(cluster))
 
 
+async def test_member_learns_the_number_of_cloned_and_weak_nodes_but_no_name(
+    cluster: InitialisedCluster,
+) -> None:
+    status = msgspec.structs.replace(build_node_status("n1", NodeState.READY, "weak"), rival="m/s")
+    await write_records(cluster, build_node_record("n1"), status)
+    found = (await build_status(cluster).summary(RED))["findings"]
+    assert "n1" not in str(found)
+    assert [finding["why"] for finding in found if finding["code"].startswith("node_")] == [
+        "nodes with two agents, as after cloning a machine: 1; an admin sees which",
+        "nodes whose tmpfs mounts are weakly protected: 1; an admin sees which",
+    ]
+
+
 async def test_findings_list_only_objects_that_caller_may_see(cluster: InitialisedCluster) -> None:
     await write_records(cluster, build_node_record("n1"), build_node_status("n1", NodeState.DOWN))
     await run_service(cluster, "shop", "blue", "n1", error="no room")
