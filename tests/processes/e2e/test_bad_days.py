@@ -124,13 +124,11 @@ class Site:
 
         wait_until(works, "the program logs in", TIMEOUT_S)
 
-    def wait_for_recovery(self, *old_passwords, alarms=()):
-        """Wait until the program works, the old passwords do not, and only `alarms` are left."""
+    def wait_for_recovery(self, *old_passwords):
+        """Wait until the program works, the old passwords do not, and no alarm is left."""
         self.wait_for_program()
         end_s = time.monotonic() + TIMEOUT_S
-        while (found := self.list_alarms()).keys() != set(alarms) or any(
-            map(self.admits, old_passwords)
-        ):
+        while (found := self.list_alarms()) or any(map(self.admits, old_passwords)):
             assert time.monotonic() < end_s, found or "an old password is still valid"
             time.sleep(3)
         assert self.admits(self.read_password())
@@ -190,7 +188,7 @@ def stopped_agent_does_not_cost_a_checked_service_its_password(site):
         wait_until(lambda: site.agent.read(site.name, "db") == FIRST.encode(), "the file is back")
         site.start_program("--restart-on-change")
         rollback.result()
-    site.wait_for_recovery(failed, alarms=["rotation_failed"])
+    site.wait_for_recovery(failed)
 
 
 def rollback_to_a_revoked_password_is_refused_and_its_advice_works(site):
