@@ -179,7 +179,8 @@ def test_repair_that_status_gives_for_a_stopped_agent_works_as_typed(shop):
     def list_repairs():
         return re.findall(r"small-cluster [\w -]+", run_on_host("strongroom status").stdout)
 
-    start, logs = wait_until(list_repairs, "status reports the node")[:2]
+    wait_until(list_repairs, "status reports the node")
+    start, logs = list_repairs()[:2]
     assert "session" in shop.type(logs)
     shop.type(start.replace("FILE", str(KEY)))
     assert list_repairs() == []
