@@ -24,7 +24,7 @@ REASONS = {
     "the cluster is not healthy": (
         "the rotation of .* (fails|is queued)",
         "must be rotated|must still be revoked|was not revoked",
-        "missing: ",
+        "missing: |the rollback is not confirmed on every node",
         "without the last change",
         "until the root key is replaced, which waits for",
         "the schedule of key .* is suspended",
