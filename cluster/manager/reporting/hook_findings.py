@@ -9,6 +9,7 @@ import shlex
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -79,19 +80,22 @@ def findings(
 def _report_file(view: View, file: str, description: str, managers: list[str]) -> Finding:
     problem = f"a hook's credential lies unencrypted in {file} on {', '.join(managers)}"
     finding = weak(Code.HOOK_PASSWORD_ON_DISK, problem, _CLUSTER)
+    erase = partial(fix_on, "manager", managers, command=shlex.join(("shred", "-u", file)))
     if not description:
-        when = "If no program of yours reads it, erase it"
+        fixes = [erase("If no program of yours reads it, erase it")]
     elif view.hooks.get_intact(description.removesuffix(SUFFIX)):
-        when = f"Erase the file, and then delete {description}, which the stored hook overrides"
+        fixes = [
+            erase(f"Erase the file, and then delete {description}, which a stored hook overrides"),
+            _add_hook(description, managers[:1], "If that hook has the same credential, give"),
+        ]
     else:
-        return finding | {"fixes": [_add_hook(description, managers[:1])]}
-    erase = fix_on("manager", managers, when, shlex.join(("shred", "-u", file)))
-    return finding | {"fixes": [erase]}
+        fixes = [_add_hook(description, managers[:1])]
+    return finding | {"fixes": fixes}
 
 
-def _add_hook(description: str, managers: list[str]) -> Fix:
+def _add_hook(description: str, managers: list[str], verb: str = "Give") -> Fix:
     when = (
-        'Give the hook\'s user a new password or key, write password_file = "-" in a copy of '
+        f'{verb} the hook\'s user a new password or key, write password_file = "-" in a copy of '
         f"{description}, and store that"
     )
     return fix_on("manager", managers, when, shlex.join(("strongroom", "hook", "add", description)))

@@ -178,7 +178,8 @@ def test_stored_hook_takes_over_from_files_which_status_names_until_they_are_gon
         describe_hook(admin, server)
         advice.follow(b"a new one")
         admin.ok("hook", "test", "db")  # m2 would fail with its file
-        (erase,) = Advice(admin, Code.HOOK_PASSWORD_ON_DISK).commands
+        erase, add_again = Advice(admin, Code.HOOK_PASSWORD_ON_DISK).commands
+        assert add_again == "strongroom hook add db.toml"
         assert admin.run_program("sh", "-c", erase).code == 0
         advice.wait_until_gone()
         assert find_password(directory) == []
