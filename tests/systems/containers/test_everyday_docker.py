@@ -182,5 +182,5 @@ def test_repair_that_status_gives_for_a_stopped_agent_works_as_typed(shop):
     wait_until(list_repairs, "status reports the node")
     start, logs = list_repairs()[:2]
     assert "session" in shop.type(logs)
-    shop.type(start.replace("FILE", str(KEY)))
+    shop.type(start.replace("FILE", f"/{KEY.relative_to(ROOT)}"))
     assert list_repairs() == []

@@ -24,7 +24,6 @@ from tests.harness.host.pasting import reply_to_prompts, with_terminal
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
 SMALL_CLUSTER = "packaging/small-cluster/small-cluster"
-SETTINGS = "/etc/strongroom/manager.toml"
 WAY = "docs/how-to/compose.md#switch-installations"
 
 
@@ -74,7 +73,8 @@ def install_hook(shop):
 
 
 def test_application_on_an_installed_cluster_survives_a_nightly_stop_of_all_containers(shop):
-    type_section(shop, "compose#install-for-permanent-use")
+    printed = type_section(shop, "compose#install-for-permanent-use")
+    shop.write("unlock.key", re.search(r"SRUNLK-\S+", printed)[0])
     install_hook(shop)
     shop.rotate_by_hook()
     shop.assert_refused_by_database(FIRST_PASSWORD)
