@@ -42,7 +42,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT, principal_of
 from strongroom.cluster.control.fair_slots import FairSlots
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.refusals import Refusals
-from strongroom.cluster.control.requests import MAX_REASON, RequestContext, Result, reason_of
+from strongroom.cluster.control.requests import MAX_REASON, RequestContext, Result
 from strongroom.cluster.control.rules.identity.authorities import must_renew
 from strongroom.cluster.control.rules.recovery.nodes_ahead import is_revert_reported
 from strongroom.cluster.host.system import Entropy
@@ -204,7 +204,7 @@ class Edge:
         if caller and (caller.identity.kind is Kind.OPERATOR or isinstance(error, errors.Evicted)):
             address = connection.client.host if connection.client else ""
             request = f"{scope.get('method', 'GET')} {quote(scope['path'])}"[:MAX_REASON]
-            self.refusals.note_certificate(caller, address, request, reason_of(error))
+            self.refusals.note_certificate(caller, address, request, error.problem)
 
     async def _authenticate(self, request: Request, *, is_current: bool = True) -> Principal:
         await self.catch_up(request)

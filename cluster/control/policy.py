@@ -22,7 +22,7 @@ from typing import Final, Self
 
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, SpiffeId
-from strongroom.cluster.store.records.audit import AuditEntry
+from strongroom.cluster.store.records.audit import NO_SUBJECTS, AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord
@@ -541,4 +541,5 @@ def _make_entry(
         allowed=allowed,
         detail=detail,
         address=principal.address,
+        subjects=NO_SUBJECTS,
     )

@@ -15,7 +15,6 @@ import msgspec
 import structlog
 
 from strongroom.cluster.control.policy import Action
-from strongroom.cluster.control.rules.services.attachments import FORBIDDEN
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.audit_changes import ANY_NAME
@@ -42,26 +41,6 @@ SUMMARY_ACTION = "refusals.summary"
 _Key = tuple[str, str, str, str]
 
 
-def _get_extra_key(entry: AuditEntry) -> str:
-    """Return a text that tells this refusal apart from similar refusals, or "".
-
-    Refusals with different texts get separate audit entries. For a failed login, the text is the
-    person's name, because people can share an address. For a refused image signature, it is the
-    error code. For a forbidden secret, it is that secret's name.
-    """
-    if entry.detail.startswith(FORBIDDEN):
-        return entry.detail  # only existing secrets, so made-up names neither flood nor hide one
-    if entry.action == Action.IMAGE_SIGN.value:
-        # The detail begins with one of a few codes. A damaged file must not hide the use of
-        # another's key.
-        return entry.detail.partition(":")[0]
-    if entry.action == Action.OPERATOR_LOGIN.value:
-        # People share addresses. The resource names a proven person, and the detail may end with
-        # the entry that a directory found; neither is text that a caller can make up.
-        return entry.resource.partition("/")[2] or entry.detail.partition(": ")[2]
-    return ""
-
-
 def _cut_objects(objects: Iterable[str], limit: int) -> tuple[str, ...]:
     """Return the first `limit` distinct objects, and a wildcard for each kind that lost some.
 
@@ -84,9 +63,16 @@ class Refusals:
         self._written_this_minute = 0
         self._listed_this_minute = 0
 
-    def note(self, entry: AuditEntry) -> None:
-        """Buffer a refused request's audit entry. At most `TABLE_SIZE` entries are buffered."""
-        key = (entry.caller, entry.action, entry.resource.partition("/")[0], _get_extra_key(entry))
+    def note(self, entry: AuditEntry, case: str = "") -> None:
+        """Buffer a refused request's audit entry. At most `TABLE_SIZE` entries are buffered.
+
+        Refusals that differ in `case` get separate entries, so that one cannot hide the other. It
+        must not be a text that the caller can make up, or else the caller could flood the log.
+        """
+        kind, _, name = entry.resource.partition("/")
+        if entry.action == Action.OPERATOR_LOGIN.value:
+            case = name or case  # people share addresses, and this names a proven person
+        key = (entry.caller, entry.action, kind, case)
         counted = self._table.get(key)
         if counted is not None:
             # The first address would blame one machine for the requests of another.
@@ -94,7 +80,7 @@ class Refusals:
             count = counted.count + entry.count
             objects = _cut_objects((*counted.objects, *entry.objects), OBJECTS_PER_ENTRY)
             self._table[key] = msgspec.structs.replace(
-                counted, count=count, address=address, objects=objects
+                counted.with_subjects(existing=objects), count=count, address=address
             )
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
@@ -176,7 +162,7 @@ class Refusals:
         room = min(OBJECTS_PER_ENTRY, OBJECTS_PER_MINUTE - self._listed_this_minute)
         objects = _cut_objects(entry.objects, max(room, 1))
         self._listed_this_minute += len(objects)
-        return msgspec.structs.replace(entry, objects=objects)
+        return entry.with_subjects(existing=objects)
 
     def _allowance(self) -> int:
         now_s = self._clock.monotonic_s()

@@ -16,7 +16,7 @@ from strongroom.cluster.control.rules.recovery.admission import NodeCertificate,
 from strongroom.cluster.dispatcher.connection import AgentConnection
 from strongroom.cluster.dispatcher.sessions import SessionParts
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.errors import ClusterError, Reason, Unauthenticated
 from strongroom.cluster.protocol.ids import Incarnation, NodeId
 
 HELLO_TIMEOUT_S: Final = 2.0
@@ -36,8 +36,8 @@ async def hear_refused(
     presented: NodeCertificate,
     connection: AgentConnection,
     address: str,
-) -> str:
-    """Collect information from a node that is refused a session, and return the error text.
+) -> Unauthenticated:
+    """Collect information from a node that is refused a session, and return the error for it.
 
     For a known node, the manager notes its certificate (`presented`) and its network address. If
     the node may need to be admitted, the manager also asks for its list of files. The node is
@@ -47,7 +47,8 @@ async def hear_refused(
     stored = view.nodes.get(node_id)
     if stored is None:
         await parts.store.barrier()  # it may have just joined at another manager
-        return nodes_ahead.UNKNOWN_NODE if view.nodes.get(node_id) is None else NOT_ACCEPTED
+        is_unknown = view.nodes.get(node_id) is None
+        return Unauthenticated(nodes_ahead.UNKNOWN_NODE if is_unknown else NOT_ACCEPTED)
     parts.renewal.note_waiting(node_id, presented, address)
     if stored.record.waits or presented.not_after_s > stored.record.not_after:
         with suppress(TimeoutError, ClusterError):
@@ -57,11 +58,9 @@ async def hear_refused(
                     await parts.renewal.suspend_if_renewed(node_id, presented)
                 await parts.presence.lost.receive_unadmitted(node_id, connection, hello)
     node = (view.nodes.get(node_id) or stored).record
-    return (
-        NOT_ACCEPTED
-        if nodes_ahead.get_open_report(view, node) is None
-        else nodes_ahead.explain_report(node.name)
-    )
+    is_ahead = nodes_ahead.get_open_report(view, node) is not None
+    message = nodes_ahead.explain_report(node.name) if is_ahead else NOT_ACCEPTED
+    return Unauthenticated(message, reason=Reason.NOT_ADMITTED)
 
 
 def _obeys_later_incarnation(parts: SessionParts, node_id: NodeId, hello: wire.Hello) -> bool:

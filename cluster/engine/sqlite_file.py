@@ -66,15 +66,11 @@ def unreadable(error: sqlite3.Error) -> errors.ClusterError:
         return errors.Unavailable(BUSY)
     if error.sqlite_errorcode == sqlite3.SQLITE_IOERR_SHMSIZE:  # no room for the log's index
         return errors.StorageFull("this manager's disk is full; free space on it, and try again")
+    primary_code = error.sqlite_errorcode & 0xFF  # an extended code adds higher bits
+    is_corrupt = primary_code in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
     return errors.IntegrityError(
-        f"the store cannot be read ({error.sqlite_errorname}); see docs/how-to/audit.md#integrity"
-    )
-
-
-def is_corrupt(error: errors.ClusterError) -> bool:
-    """Return whether an error from `unreadable` means a damaged file, which no restart repairs."""
-    return isinstance(error, errors.IntegrityError) and any(
-        f"({name}" in error.message for name in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
+        f"the store cannot be read ({error.sqlite_errorname}); see docs/how-to/audit.md#integrity",
+        reason=errors.Reason.CORRUPT_FILE if is_corrupt else None,
     )
 
 

@@ -36,12 +36,16 @@ class Reason(StrEnum):
     """`unauthenticated`: no manager accepted the client's certificate in the TLS handshake."""
     UNREADABLE_KEYRING = "unreadable_keyring"
     """`open_failed`: the unlock key is right, but does not lead to the store's keyring."""
+    CORRUPT_FILE = "corrupt_file"
+    """`integrity_error`: SQLite's file is damaged, which no restart repairs."""
     NEWER_FORMAT = "newer_format"
     """`open_failed`: a later release wrote the store."""
     SIGNING_POLICY = "signing_policy"
     """`permission_denied`: the service's files go only to containers with a signed image."""
     NOT_PLACED = "not_placed"
     """`service_not_found`: an agent is in session, and has no such service."""
+    NOT_ADMITTED = "not_admitted"
+    """`unauthenticated` or `permission_denied`: a node needs `node admit` or a trust token."""
     MISCONFIGURED = "misconfigured"
     """`unavailable`: a server's name, certificate or protocol is wrong, so waiting cannot help."""
     INVALID_REPLICAS = "invalid_replicas"
@@ -78,6 +82,10 @@ class ClusterError(Exception):
     reason: Reason | None = None
     audit_detail = ""
     """If set, this error hides a denial of rights. The audit log records it, with this detail."""
+    audit_object = ""
+    """The object that `audit_detail` names, such as `secret/db`."""
+    is_audit_object_known = False
+    """Whether `audit_object` exists. A caller can make up any number of other names."""
     request_note = ""
     """Set by a client to the one among the error's notes that has the request's id."""
     answers_only_attempt = False

@@ -771,14 +771,15 @@ class Wipe(msgspec.Struct, frozen=True, tag="wipe"):
     reason: str
 
 
-class Refusal(msgspec.Struct, frozen=True, tag="refusal"):
+class Refusal(msgspec.Struct, frozen=True, omit_defaults=True, tag="refusal"):
     """A manager's error message, which refuses an agent's request or ends the session.
 
-    `code` is the code of an exception class in `cluster.protocol.errors`.
+    `code` is the code of an exception class in `cluster.protocol.errors`, and `reason` a `Reason`.
     """
 
     code: str
     message: str
+    reason: str | None = None
 
 
 FromAgent = (

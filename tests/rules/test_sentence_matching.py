@@ -2,7 +2,8 @@
 
 Such code breaks silently when the sentence is reworded, and whoever controls a part of the message
 can steer it. Add a code or a field instead, such as an error's `reason`. The check finds a text of
-several words, or a constant that holds one, that is compared with or searched in a message.
+several words, or a constant that holds one, that is compared with or searched in a message. It also
+finds a message that is split, or given to a regular expression.
 """
 
 import ast
@@ -14,28 +15,37 @@ import pytest
 REPOSITORY = Path(__file__).parents[2]
 MESSAGE = re.compile(r"message|reason|notice|detail|error|failure|problem|warning|doubt|why|status")
 SEARCHES = {"startswith", "endswith", "find", "index", "count"}
+SPLITS = {"split", "rsplit", "partition", "rpartition", "removeprefix", "removesuffix"}
+PATTERNS = {"search", "match", "fullmatch", "findall", "finditer"}
 ALLOWED = {
     "converts what 0.9.0 stored or sends": {
         "agent/programs/notifications/on_change.py",
+        "cluster/control/rules/conversions/former_tasks.py",
         "cluster/control/rules/conversions/overruled_rotations.py",
+        "cluster/features/audit_reports/older_entries.py",
         "cluster/protocol/notices.py",
     },
-    "the text is Python's, or names a stream": {
-        "agent/output.py",
+    "the text is not ours, but Python's, a library's, Docker's or the kernel's": {
+        "agent/config.py",
+        "agent/features/volume_plugin/blocked.py",
         "cluster/cli/shared/arguments.py",
+        "cluster/host/swap.py",
         "cluster/manager/lifecycle.py",
     },
-    "Docker and systemd pass on only a text": {
-        "agent/features/volume_plugin/blocked.py",
-        "agent/features/volume_plugin/restarts.py",
-        "cluster/features/setup/local_node.py",
+    "the text is no sentence, but a stream's name, a list of ids or the program's prefix": {
+        "agent/output.py",
+        "cluster/features/adopt/compose.py",
+        "cluster/features/audit_reports/deliveries.py",
     },
-    "reads the `verb: names` lists of the audit log, whose entries cannot be converted": {
-        "cluster/control/refusals.py",
-    },
-    "only changes how a text is printed": {
+    "only changes how a text is shown, or shortens it for those who may read all of it": {
         "cluster/cli/services/service_tasks.py",
+        "cluster/client/audit_entries.py",
         "cluster/client/cluster_flag.py",
+        "cluster/control/rules/rights/audited_settings.py",
+        "cluster/features/ui/advice.py",
+        "cluster/features/ui/commands.py",
+        "cluster/protocol/errors.py",
+        "cluster/protocol/printable.py",
     },
 }
 
@@ -62,6 +72,11 @@ def is_member(node):
     return owner[:1].isupper()
 
 
+def is_message(node):
+    """Return whether `node` is a variable, a field or a key with the name of a message."""
+    return bool(re.search(rf"(?:{MESSAGE.pattern})(?:'])?$", ast.unparse(node)))
+
+
 def list_constants(tree):
     for node in tree.body:
         match node:
@@ -73,6 +88,13 @@ def list_constants(tree):
 def list_matches(tree, constants):
     for node in ast.walk(tree):
         match node:
+            case ast.Call(ast.Attribute(text, method)) if method in SPLITS and is_message(text):
+                yield ast.unparse(node)
+                continue
+            case ast.Call(ast.Attribute(_, method), [*_, text]) if method in PATTERNS:
+                if is_message(text):
+                    yield ast.unparse(node)
+                continue
             case ast.Compare(left, _, [right]):
                 pairs = [(left, right), (right, left)]
             case ast.Call(ast.Attribute(text, method), [wanted, *_]) if method in SEARCHES:
@@ -104,6 +126,9 @@ def test_no_module_matches_a_sentence_unless_it_is_listed_with_a_reason():
         ("'does not verify' in str(error)", True),
         ("rotation.error in {rules.GIVEN_UP}", True),
         ("progress['reason'] == f'paused by {name}'", True),
+        ("entry['detail'].partition(': ')[2]", True),
+        ("re.findall(r'member (.+):', entry.detail)", True),
+        ("entry.resource.partition('/')", False),
         ("error.reason is Reason.GIVEN_UP", False),
         ("error.code == 'not_found'", False),
     ],

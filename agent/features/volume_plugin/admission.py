@@ -18,12 +18,17 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 
 CONNECT_WAIT_S: Final = 2.0
 """How long a mount request from Docker waits while the agent is connecting to a manager."""
-BLOCKED_MARK: Final = "is held"
-"""A phrase that the agent puts in its error message whenever it refuses to mount a volume.
+ERROR_TAG: Final = "strongroom: "
+"""The beginning of each error that the plugin sends to Docker.
 
-Docker stores the message with the container that failed to start. The agent later recognises its
-own message by this phrase.
+Docker stores only a text with a container that failed to start. The tag tells the agent's refusals
+from Docker's own errors, whatever their wording.
 """
+
+
+def has_error_tag(docker_error: str) -> bool:
+    """Return whether an error of Docker passes on one of the plugin's."""
+    return f": {ERROR_TAG}" in f": {docker_error}"
 
 
 @dataclass(eq=False, repr=False)
@@ -97,7 +102,7 @@ class Admission:
                 "afterwards the agent starts the container; repeat your command if that is a"
                 " one-off or was not created"
             )
-        return f"volume {volume.name} {BLOCKED_MARK}: {reason}; {then}"
+        return f"volume {volume.name} is held: {reason}; {then}"
 
     def _explain_undelivered(self, volume: Volume) -> str:
         foreign = self.volumes.explain_foreign(volume)

@@ -26,7 +26,7 @@ from typing import Final
 
 import structlog
 
-from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK, Admission
+from strongroom.agent.features.volume_plugin.admission import Admission, has_error_tag
 from strongroom.agent.features.volume_plugin.engine import JOINED, Engine, ListedContainer
 from strongroom.agent.features.volume_plugin.local_volumes import describe_replaced
 from strongroom.agent.features.volume_plugin.restarts import Restarts
@@ -276,7 +276,7 @@ class BlockedContainers:
             causes += _restate(owner_hold.causes, container, reason)
         if causes:
             hold.causes = tuple(causes)
-            if owner_hold is None and BLOCKED_MARK not in error:
+            if owner_hold is None and not has_error_tag(error):
                 await self._renew_error(engine, container, hold)
         elif self._now_s() >= hold.retry_at_s:
             await self._start(engine, container, hold, volumes)
@@ -383,13 +383,13 @@ def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[
     names = {volume.name for volume in volumes}
     drivers = {mount.driver for mount in container.mounts or () if mount.name in names}
     patterns = (
-        "(^|: )strongroom: ",
         *(f"get {re.escape(name)}: " for name in names),
         *(f'plugin "?{re.escape(driver)}\\b' for driver in drivers),
         # The engine repeats a request to a plugin that has ended, then names its socket.
         *(f"{re.escape(driver)}\\.sock" for driver in drivers),
     )
-    return bool(names) and any(re.search(pattern, error) for pattern in patterns)
+    is_ours = has_error_tag(error) or any(re.search(pattern, error) for pattern in patterns)
+    return bool(names) and is_ours
 
 
 def _find_network_owner(

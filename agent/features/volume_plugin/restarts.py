@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK
+from strongroom.agent.features.volume_plugin.admission import has_error_tag
 from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine, InspectedContainer
 from strongroom.agent.features.volume_plugin.restarted import RestartedContainers
 from strongroom.agent.features.volume_plugin.running import Run
@@ -289,7 +289,7 @@ class Restarts:
             ):
                 raise
             log.warning("container.not_started", container=container_id, code=error.code)
-            if isinstance(error, NotFound) or BLOCKED_MARK in error.message:
+            if isinstance(error, NotFound) or has_error_tag(error.message):
                 return  # a blocked container is reported as such, and started later
             is_down = True
         for volume in filter(None, map(self._volumes.known.get, names)):

@@ -23,7 +23,7 @@ from typing import Final
 
 import h11
 
-from strongroom.agent.features.volume_plugin.admission import Admission
+from strongroom.agent.features.volume_plugin.admission import ERROR_TAG, Admission
 from strongroom.agent.features.volume_plugin.blocked import BlockedContainers
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.volume_sockets import VolumeSockets
@@ -158,11 +158,11 @@ class PluginServer:
         except errors.ClusterError as error:
             if call != "VolumeDriver.Get":  # the engine asks so whether it must create a volume
                 self._log.warning("plugin.refused", call=call, reason=error.message)
-            return {"Err": f"strongroom: {error.message}"}
+            return {"Err": f"{ERROR_TAG}{error.message}"}
         except OSError as error:
             reason = (error.strerror or "").lower()
             self._log.warning("plugin.failed", call=call, reason=reason)
-            return {"Err": f"strongroom: {reason}; see the agent's log"}
+            return {"Err": f"{ERROR_TAG}{reason}; see the agent's log"}
 
     # --- calls ----------------------------------------------------------------------------------
 

@@ -290,9 +290,13 @@ class PlacementDuty:
         else:
             self._next_sweep_s = self._clock.monotonic_s() + SWEEP_PERIOD.total_seconds()
 
-    async def _commit(self, steps: Sequence[Step], action: Action, detail: str = "") -> None:
+    async def _commit(
+        self, steps: Sequence[Step], action: Action, detail: str = "", mentioned: Iterable[str] = ()
+    ) -> None:
         resource = Resource(action.value.partition(".")[0])
-        await self._store.commit(self._holder.write(steps, action, resource, detail))
+        await self._store.commit(
+            self._holder.write(steps, action, resource, detail, mentioned=mentioned)
+        )
 
 
 def _pause_after_s(computing_s: float) -> float:

@@ -9,9 +9,9 @@ never makes a delay too short. At worst, the delay starts again when another man
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -116,17 +116,29 @@ class DutyHolder:
         resource: Resource,
         detail: str = "",
         request_id: str = "",
+        mentioned: Iterable[str] = (),
     ) -> Write:
         """Build a store transaction from the operations in `steps`, without committing it.
 
         The transaction fails if another manager has taken over the duties. It includes an audit
         entry made from `action`, `resource` and `detail`. `request_id` identifies the operator's
-        request that caused the write, if any.
+        request that caused the write, if any. `mentioned` are the objects that `detail` names.
         """
         entry = authorize(self.principal, action, resource, self.clock.now(), detail)
-        entry = msgspec.structs.replace(entry, request_id=request_id)
+        entry = msgspec.structs.replace(
+            entry.with_subjects(mentioned=mentioned), request_id=request_id
+        )
         steps = tuple(steps)
         return self.guarded(Write(steps, (with_changes(entry, steps),)))
+
+
+class Commit(Protocol):
+    """A function that commits `steps`, but only while this manager is elected for the duty."""
+
+    async def __call__(
+        self, steps: Sequence[Step], action: Action, detail: str, mentioned: Iterable[str] = ()
+    ) -> None:
+        """Commit `steps`. The other arguments describe them in the audit log."""
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from strongroom.cluster.control.callers import anonymous
 from strongroom.cluster.control.issuing import Request
 from strongroom.cluster.control.operations.enrolment import same_join
 from strongroom.cluster.control.policy import Action, Resource
-from strongroom.cluster.control.requests import Requests, reason_of
+from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.features.sign_on import claims
 from strongroom.cluster.features.sign_on.admission import Admission, check_requirements, get_sign_on
 from strongroom.cluster.features.sign_on.client import (
@@ -172,7 +172,7 @@ class Logins:
             token, warning = await self._add_userinfo(token, tokens.access_token, stored.record)
             who = claims.read_person(token._replace(digest=proof or token.digest), stored.record)
         except errors.PermissionDenied as error:
-            self._note_refusal(peer_ip, reason_of(error))
+            self._note_refusal(peer_ip, error.problem)
             raise
         reply = await self._admission.certify(stored, who, request, peer_ip)
         return {**reply, "warning": warning} if warning else reply

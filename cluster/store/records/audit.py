@@ -11,6 +11,9 @@ file, deletes them from the store, and stores a *checkpoint* that says where eac
 Source: ADR 0011.
 """
 
+from collections.abc import Iterable
+from typing import Final
+
 import msgspec
 
 from strongroom.cluster.protocol.ids import ManagerId
@@ -47,6 +50,21 @@ class AuditChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     setting: str
     old: str | None
     new: str | None
+
+
+class AuditSubjects(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The objects in whose histories an entry belongs, besides its resource and what it changed."""
+
+    existing: tuple[str, ...] = ()
+    """The existing objects that the refused requests were about, such as `secret/db`.
+
+    If the list was cut, it has `secret/*` for the secrets that were left out, and so on.
+    """
+    mentioned: tuple[str, ...] = ()
+    """The objects that `detail` or `reason` names, so that a search need not read those texts."""
+
+
+NO_SUBJECTS: Final = AuditSubjects()
 
 
 class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -92,11 +110,22 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Generation 0 means that the record was removed. At startup, a manager verifies the store against
     these pairs.
     """
-    objects: tuple[str, ...] = ()
-    """The existing objects that the refused requests were about, such as `secret/db`.
+    subjects: AuditSubjects | None = None
+    """None in an entry from before store format 9, and in one that no policy check has made."""
 
-    If the list was cut, it has `secret/*` for the secrets that were left out, and so on.
-    """
+    # Add no field here, but in `subjects`. With a sixteenth, msgspec gives every entry a longer
+    # header, and so changes the digests of the stored chains.
+
+    @property
+    def objects(self) -> tuple[str, ...]:
+        """The existing objects that the refused requests were about."""
+        return self.subjects.existing if self.subjects else ()
+
+    def with_subjects(self, **objects: Iterable[str]) -> AuditEntry:
+        """Return this entry with the given fields of `subjects`, each without repetitions."""
+        distinct = {field: tuple(dict.fromkeys(names)) for field, names in objects.items()}
+        subjects = msgspec.structs.replace(self.subjects or NO_SUBJECTS, **distinct)
+        return msgspec.structs.replace(self, subjects=subjects)
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -143,7 +143,8 @@ def test_merged_refusals_have_an_address_only_if_all_came_from_it(clock: ManualC
 
     # The control: a merge that only counts would blame the first address for all.
     def replace_all_but_address(entry: AuditEntry, **fields: object) -> AuditEntry:
-        return replace(entry, **{**fields, "address": entry.address})
+        fields.pop("address", None)
+        return replace(entry, **fields)
 
     with mock.patch("msgspec.structs.replace", replace_all_but_address):
         assert merge(other, own, own) == (3, other)
@@ -205,7 +206,7 @@ def test_lists_of_refused_objects_are_limited_and_say_when_they_are_cut(clock: M
     def take_flood(callers: int) -> tuple[AuditEntry, ...]:
         for caller in range(callers):
             for name in names:
-                refusals.note(replace(build_refusal(f"c{caller}"), objects=(name,)))
+                refusals.note(build_refusal(f"c{caller}").with_subjects(existing=[name]))
         return refusals.take()
 
     entries = (*take_flood(10), *take_flood(10))

@@ -11,7 +11,7 @@ from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 async def fetch_refusal_reason(lab: DispatchLab, node_id: NodeId) -> str:
     presented = NodeCertificate("1f", "digest", 0.0)
-    return await hear_refused(lab.parts, node_id, presented, None, "127.0.0.1")
+    return (await hear_refused(lab.parts, node_id, presented, None, "127.0.0.1")).message
 
 
 async def test_node_without_a_record_is_unknown(lab: DispatchLab) -> None:

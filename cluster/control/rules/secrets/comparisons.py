@@ -77,11 +77,6 @@ def describe_outcomes(names: Mapping[Outcome, Sequence[str]]) -> str:
     return "; ".join(f"{outcome}: {' '.join(found)}" for outcome, found in names.items() if found)
 
 
-def compared_names(detail: str) -> list[str]:
-    """Return the secret names in an audit entry's `detail`, as written by `describe_outcomes`."""
-    return [name for part in detail.split("; ") for name in part.partition(": ")[2].split()]
-
-
 def _get_misses(secret: SecretRecord) -> tuple[bytes, ...]:
     return secret.primary.misses.digests if secret.primary.misses is not None else ()
 

@@ -8,21 +8,12 @@ records being written, so no operation or client can avoid it. It goes into the 
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
-from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.services import SecretReference, ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
-FORBIDDEN: Final = "may not use"
-MISSING: Final = "not found"
-"""These two begin the `detail` of a refused attempt to attach a secret or config."""
-_VERBS: Final = ("attached", "detached", "changed", "rollback dropped", FORBIDDEN, MISSING)
-_ACTIONS: Final = ("service.", "rollout.", "secret.remove", "config.remove")
-"""The name prefixes of the audited actions that can change a service.
-
-Only audit entries with these actions list attached and detached secrets in their `detail`.
-"""
+type _Difference = tuple[str, list[str]]
+"""What has happened, and to which objects."""
 
 
 def describe_attachments(steps: Iterable[Step]) -> str:
@@ -30,35 +21,33 @@ def describe_attachments(steps: Iterable[Step]) -> str:
 
     For example: "attached: secret/db; new health command". Returns "" if there is no such change.
     """
-    parts: list[str] = []
+    parts = _list_differences(steps)
+    return "; ".join(f"{verb}: {' '.join(names)}" if names else verb for verb, names in parts)
+
+
+def list_described_objects(steps: Iterable[Step]) -> list[str]:
+    """Return the objects that `describe_attachments` names for `steps`, such as `secret/db`."""
+    return list(dict.fromkeys(name for _, names in _list_differences(steps) for name in names))
+
+
+def _list_differences(steps: Iterable[Step]) -> Iterator[_Difference]:
     for step in steps:
         match step:
             case Create(ServiceRecord() as service):
-                parts += _differences(ServiceSpec(), service.spec)
+                yield from _differences(ServiceSpec(), service.spec)
             case Remove(stored) if isinstance(stored.record, ServiceRecord):
-                parts += _differences(stored.record.spec, ServiceSpec())
+                yield from _differences(stored.record.spec, ServiceSpec())
             case Replace(stored, ServiceRecord() as service) if isinstance(
                 stored.record, ServiceRecord
             ):
-                parts += _differences(stored.record.spec, service.spec)
+                yield from _differences(stored.record.spec, service.spec)
                 if stored.record.previous_spec is not None and service.previous_spec is None:
-                    parts.append(f"rollback dropped: service/{service.name}")
+                    yield "rollback dropped", [f"service/{service.name}"]
             case _:
                 pass
-    return "; ".join(parts)
 
 
-def described_resources(entry: AuditEntry) -> Iterator[str]:
-    """Yield the resources that an entry attached, detached or refused, such as `secret/db`."""
-    if not entry.action.startswith(_ACTIONS):
-        return
-    for part in entry.detail.split("; "):
-        verb, _, names = part.partition(": ")
-        if verb in _VERBS:
-            yield from names.split()
-
-
-def _differences(before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+def _differences(before: ServiceSpec, after: ServiceSpec) -> Iterator[_Difference]:
     old, new = _references_by_resource(before), _references_by_resource(after)
     changes = {
         "attached": new.keys() - old.keys(),
@@ -67,11 +56,11 @@ def _differences(before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
     }
     for verb, names in changes.items():
         if names:
-            yield f"{verb}: {' '.join(sorted(names))}"
+            yield verb, sorted(names)
     # These commands can read the files. Their words are left out: they may contain a password.
     for purpose, command in _commands(after).items():
         if command and command != _commands(before)[purpose]:
-            yield f"new {purpose} command"
+            yield f"new {purpose} command", []
 
 
 def _references_by_resource(spec: ServiceSpec) -> dict[str, set[SecretReference]]:

@@ -19,8 +19,12 @@ ENTRIES = {
     "scheduled": build_entry("rotation.step", "secret/db2"),
     "hooked": build_entry("hook.use", "secret/db"),
     "service": build_entry("service.create", "service/db"),
-    "merged": build_entry("secret.remove", "secret/a", objects=("secret/a", "secret/b")),
-    "cut": build_entry("config.remove", "config/c", objects=("config/c", "config/*")),
+    "merged": build_entry("secret.remove", "secret/a").with_subjects(
+        existing=("secret/a", "secret/b")
+    ),
+    "cut": build_entry("config.remove", "config/c").with_subjects(
+        existing=("config/c", "config/*")
+    ),
 }
 
 
