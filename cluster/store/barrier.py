@@ -144,8 +144,11 @@ class Barrier:
         if self._next is None:
             self._next = asyncio.create_task(self._run_round(self._running), name="store-barrier")
             self._next.add_done_callback(_retrieve_error)
-        # Shielded: other callers that share the round still need it if this one is cancelled.
-        return await asyncio.shield(self._next)
+        # Other callers that share the round still need it if this one is cancelled. With
+        # `asyncio.shield`, the round's later failure would be logged with a traceback.
+        shared = self._next
+        await asyncio.wait((shared,))
+        return shared.result()
 
     async def tick(self) -> int:
         """Commit a dummy write that changes no record, and return its revision.
