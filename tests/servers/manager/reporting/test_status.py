@@ -176,6 +176,8 @@ async def test_status_is_unhealthy_if_a_node_reports_that_the_cluster_has_been_s
     assert shown["previous_incarnation"] == ""
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why.startswith(f"n1 obeyed a later incarnation of this cluster, {obeyed}; ")
+    (why,) = await fetch_unhealthy(cluster, Principal(None, "bob", Role.MEMBER))
+    assert why.startswith("Some nodes obeyed a later incarnation")
 
 
 async def test_after_a_restore_status_reports_nodes_as_waiting_to_be_readmitted(
