@@ -6,6 +6,7 @@ input.
 """
 
 import errno
+import os
 from typing import Final
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
@@ -62,7 +63,7 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             return explanation(single, admin_socket)
         case errors.Unreachable(is_out_of_time=False):
             usual = _PROBABLY_LOCKED if has_manager_settings() else LOCKED_ADVICE
-            advice = _NOT_TRUSTED if error.is_untrusted else usual
+            advice = _NOT_TRUSTED if error.is_untrusted else _advise_in_lab() or usual
             message = f"{error.summary}; {_local_advice(admin_socket) or advice}"
             return _with_notes(error, message), ExitCode.UNAVAILABLE
         case errors.ClusterError():
@@ -80,6 +81,18 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
             return f"{where}{error.strerror or type(error).__name__}", ExitCode.FAILED
         case _:
             return request_report(error), ExitCode.FAILED
+
+
+def _advise_in_lab() -> str:
+    """Return how to bring back the lab's managers, or "" outside the lab."""
+    from strongroom.cluster.client.machine_commands import RUNNER_VARIABLE
+
+    if not (runner := os.environ.get(RUNNER_VARIABLE)):
+        return ""
+    return (
+        f"run `{runner} m1 systemctl start strongroom-manager` and `{runner} m1 strongroom unlock "
+        "--detach`, and then the same for each other manager"
+    )
 
 
 def _local_advice(admin_socket: str) -> str:

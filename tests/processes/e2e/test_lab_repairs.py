@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 
+from strongroom.lab.machine.layout import MANAGERS
 from tests.harness.clusters.running import wait_until
 from tests.harness.training.lab_place import TIMEOUT_S, create_lab_sandbox, run_to_completion
 
@@ -84,4 +85,16 @@ def test_repair_of_a_lost_majority_starts_and_unlocks_its_managers(terminal):
         terminal.kill(name)
     for line in terminal.wait_for_repairs("reaches no majority"):
         terminal.type(f"{line} < {terminal.layout.unlock_key}")
+    terminal.wait_until_healthy()
+
+
+@pytest.mark.needs_root
+def test_advice_when_no_manager_answers_starts_and_unlocks_them(terminal):
+    for name in MANAGERS:
+        terminal.kill(name)
+    lines = re.findall("`([^`]+)`", terminal.run("strongroom secret ls").stderr)[:2]
+    assert [line.split()[0] for line in lines] == [str(terminal.layout.machine_runner)] * 2
+    for name in MANAGERS:
+        for line in lines:
+            terminal.type(f"{line.replace(' m1 ', f' {name} ')} < {terminal.layout.unlock_key}")
     terminal.wait_until_healthy()

@@ -4,6 +4,7 @@ import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
 from strongroom.agent.membership.joining import renew_expired
+from strongroom.cluster.features.setup import local_node
 from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.clusters.snapshots import RevertScenario, Snapshot
@@ -18,7 +19,11 @@ def site(request):
         yield RevertScenario(cluster, open_admin_shell(cluster))
 
 
-def test_nodes_keep_their_secrets_when_a_manager_is_restored_from_a_disk_snapshot(site):
+def test_nodes_keep_their_secrets_when_a_manager_is_restored_from_a_disk_snapshot(
+    site, monkeypatch
+):
+    control_socket = site.cluster.agents[0].run_dir / "control.sock"
+    monkeypatch.setattr(local_node, "_CONTROL_SOCKET", str(control_socket))
     snapshot = Snapshot(site.cluster)
     site.change()
     for number in range(30):
@@ -27,7 +32,10 @@ def test_nodes_keep_their_secrets_when_a_manager_is_restored_from_a_disk_snapsho
 
     wait_until(lambda: site.shell.run("status").code == 0, "the context gets in")
     findings = site.wait_for_claim("revision")
+    wait_until(lambda: local_node._fetch_agent_status().not_admitted, "setup sees the refusal")
+    assert not local_node.is_in_session()
     site.type_advice(findings, "node admit")
+    wait_until(local_node.is_in_session, "setup sees the session")
     site.store_lost_secrets()
 
 
