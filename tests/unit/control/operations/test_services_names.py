@@ -17,6 +17,7 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
 )
 from strongroom.cluster.protocol.service_ids import IdRange
+from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import (
     NodeState,
@@ -192,6 +193,11 @@ async def create_legacy_service(lab: ControlLab, uid: int, gid: int, **fields: o
 
 
 async def test_services_created_concurrently_get_distinct_uids(lab: ControlLab, second: ControlLab):
+    cluster = lab.view.cluster[CLUSTER_ID].record  # in so narrow a range, draws collide
+    await lab.write(
+        msgspec.structs.replace(cluster, first_service_id=20_000, last_service_id=20_039)
+    )
+    await second.store.barrier()
     await asyncio.gather(
         *(
             (lab, second)[number % 2].services.create(
