@@ -79,10 +79,13 @@ class Hooks:
         return bool(name) and self.find_kind(name) == "postgresql-one-role"
 
     def count_usable_passwords(self, name: str) -> int | None:
-        """Return how many passwords the clients of a hook's account can use at once, if limited."""
+        """Return how many passwords the clients of a hook's account can use at once, if limited.
+
+        The result is 0 for a hook that cannot be found, because its limit is not known.
+        """
         if self.has_one_password(name):
             return 1
-        return 2 if name and self.find_kind(name) == "mariadb" else None
+        return {"": 0, "mariadb": 2}.get(self.find_kind(name)) if name else None
 
     def find_secret(self, name: str) -> str:
         """Return the name of the secret that the database hook `name` is configured for.

@@ -40,11 +40,20 @@ def find_lockout(
 ) -> Lockout | None:
     """Return whom a routine rotation of `secret` would lock out now, or None.
 
-    `usable` is how many passwords of the account its clients can use at once, or None for any
-    number. The text names only the services that `principal` may see.
+    `usable` is how many passwords of the account its clients can use at once, None for any
+    number, or 0 if the hook is missing. The text names only the services that `principal` may see.
     """
     if usable is None:
         return None
+    if usable == 0:  # it may be about to be added, as in the small cluster's upgrade
+        if not (left := list(holders.list_left_behind(view, secret))):
+            return None
+        return Lockout(
+            f"its hook {hook_of(secret)} is missing or unusable, and might lock out "
+            f"{holders.describe_holders(left, principal)}; an admin sees why with "
+            f"`strongroom hook test {hook_of(secret)}`",
+            left,
+        )
     if usable == 1:
         why = holders.explain_refusal(view, secret, principal)
         return Lockout(why, list(holders.list_left_behind(view, secret))) if why else None

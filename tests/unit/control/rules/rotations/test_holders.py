@@ -235,6 +235,11 @@ async def test_schedule_waits_for_a_missing_hook_if_that_might_lock_a_holder_out
     rotating.control.clock.advance(EVERY_S + 1)
     await rotating.carry_out(step_s=10)
     assert rotating.party.actions() == []
+    lab = rotating.control
+    (finding,) = reports.findings(
+        lab.view, ADMIN, lab.clock.now_s(), rotating.party.count_usable_passwords
+    )
+    assert "its hook party is missing or unusable" in finding["why"]
     rotating.party.kind = "redis"
     await rotating.carry_out(step_s=10)
     assert rotating.secret.primary.number == 2
