@@ -355,6 +355,8 @@ async def test_reminder_to_revoke_a_password_missing_from_the_backup_survives_an
         assert "not revoked: db 2 on" in unrevoked["why"]
         await lost.discard(lab.context(), Discard(secrets=[f"db:{new.version}"]))
         assert list_outcomes(lab) == {"db": "must be revoked"}
+        await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
+        assert list_outcomes(lab) == {"db": "must be revoked"}  # the server still accepts it
 
 
 async def test_admin_is_advised_to_discard_an_unknown_secret_version_left_behind_by_a_moved_task(
