@@ -105,6 +105,8 @@ def check_hook_name(name: str) -> None:
 def _list_entries(directory: Path) -> list[str]:
     try:
         return os.listdir(directory)  # noqa: PTH208  # names, not paths
+    except FileNotFoundError:
+        return []  # stored hooks need no directory
     except OSError as error:
         raise HookFailed(f"the hook directory cannot be read: {error.strerror}") from None
 

@@ -106,25 +106,6 @@ def check_change(
                 )
 
 
-def check_account_free(view: View, hook: HookRecord) -> None:
-    """Raise Conflict if another stored hook changes the same account for another secret.
-
-    Each would replace the other's password, or report it as one to remove. Only the type
-    `postgresql` gives every password a role of its own.
-    """
-    for other in (stored.record for stored in view.hooks.intact()):
-        if (
-            other.id != hook.id
-            and other.fields["secret"] != hook.fields["secret"]
-            and other.fields["type"] != "postgresql"
-            and all(other.fields[key] == hook.fields[key] for key in ("type", "address", "account"))
-        ):
-            raise Conflict(
-                f"hook {other.id!r} already changes this account's password, for secret "
-                f"{other.fields['secret']!r}; use that secret, or name another account"
-            )
-
-
 def check_removal(view: View, name: str) -> None:
     """Raise Conflict if a secret needs the hook `name`."""
     for user in list_users(view, name):

@@ -48,6 +48,7 @@ def _load(parts: ManagerParts) -> Routers:
         cases.edge.entropy,
         cases.manager_id,
         lambda: create_client_context(parts.get_certificate().file.contents, cases.edge.store.view),
+        reports.collect,
     )
     local.write(stored_hooks.add_hook)(storing.add)
     local.write(stored_hooks.remove_hook)(storing.remove)

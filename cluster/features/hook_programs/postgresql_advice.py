@@ -45,7 +45,8 @@ def explain_missing_user(server: Server, refusal: str) -> SqlMissing:
     if server.password is not None:
         # This command of psql asks for the password, and sends only its hash.
         statements.append(f'\\password "{server.user}"')
-    return SqlMissing(f"{refusal}; correct the hook's password, or create its role", statements)
+    advice = "if the role exists, repeat `hook add` with its password, and otherwise create it"
+    return SqlMissing(f"{refusal}; {advice}", statements)
 
 
 def explain_missing_account(server: Server) -> SqlMissing:

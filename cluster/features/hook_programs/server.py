@@ -11,6 +11,7 @@ Reference: docs/how-to/hooks.md#rotate-a-database-password.
 import ipaddress
 import re
 import ssl
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -140,6 +141,17 @@ def first_line(output: str) -> str:
     """
     line = next((line for line in output.splitlines() if line.strip()), "no reason given")
     return quote_as_text("".join(part for part in line if part.isprintable())[:_LINE])
+
+
+def identify_account(fields: Mapping[str, str]) -> tuple[str, str, int, str]:
+    """Return the same result for descriptions of one account, however they spell its address.
+
+    Different names of a remote host cannot be recognised.
+    """
+    host, port = _address(fields["address"], PORTS[fields["type"]])
+    host = host if host.startswith("/") else host.lower()
+    host = "localhost" if host in {"127.0.0.1", "::1"} else host
+    return fields["type"], host, port, fields["account"]
 
 
 def _address(text: str, port: int) -> tuple[str, int]:

@@ -21,6 +21,8 @@ from strongroom.cluster.control.operations.hooks import try_hook
 from strongroom.cluster.control.policy import Action, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules import stored_hooks
+from strongroom.cluster.dispatcher.lost_reports import Report
+from strongroom.cluster.features.hook_programs.server import identify_account
 from strongroom.cluster.hook.description import STORED, Description, check_lines, list_files
 from strongroom.cluster.hook.directory import check_hook_name
 from strongroom.cluster.hook.hooks import Hooks
@@ -55,6 +57,8 @@ class HookStoring:
     manager_id: ManagerId
     create_context: Callable[[], ssl.SSLContext]
     """Returns the TLS context for requests to other managers."""
+    list_lost: Callable[[], list[Report]]
+    """Returns the versions that a restore has lost, and that still need a decision."""
 
     async def add(
         self, context: RequestContext, name: str, *, body: api.HookDraft
@@ -100,10 +104,17 @@ class HookStoring:
                     "the hook directory, delete its files on every manager"
                 )
             stored_hooks.check_removal(view, name)
+            self._check_no_lost_role(view, stored.record)
             return Decision([Remove(stored)], {"name": name})
 
         resource = Resource(Kind.HOOK.value, check_name(name))
-        return await self.requests.run_once(context, Action.HOOK_REMOVE, resource, decide)
+        try:
+            return await self.requests.run_once(context, Action.HOOK_REMOVE, resource, decide)
+        except errors.Conflict as error:
+            self.requests.note_refusal(
+                context.principal, Action.HOOK_REMOVE, resource, reason=error.problem
+            )
+            raise
 
     async def try_for_other(
         self, context: RequestContext, name: str, *, body: api.SealedHook
@@ -162,6 +173,17 @@ class HookStoring:
             raise errors.InvalidRequest(f"no {field} is stored for this hook; name a file")
         return SecretBytes(max(same, key=lambda hook: hook.added_at).files[field].reveal())
 
+    def _check_no_lost_role(self, view: View, hook: HookRecord) -> None:
+        """Raise Conflict if `backup lost --revoke` still needs `hook`."""
+        secret = view.secret_by_name(hook.fields["secret"])
+        if hook.fields["type"] != "postgresql" or secret is None:
+            return
+        if any(report.lost.secret_id == secret.record.id for report in self.list_lost()):
+            raise errors.Conflict(
+                f"hook {hook.id!r} has yet to revoke a version of secret {secret.record.name!r} "
+                "that a restore has lost; see `strongroom backup lost`"
+            )
+
     def _check_replacement(self, view: View, hook: HookRecord) -> None:
         """Raise Conflict unless `hook` may replace what this manager knows by its name."""
         try:
@@ -177,7 +199,7 @@ class HookStoring:
         before = installed if stored is None else stored_hooks.describe(stored.record)
         fields = before.fields if isinstance(before, Description) else {}
         stored_hooks.check_change(view, hook.id, fields, hook.fields)
-        stored_hooks.check_account_free(view, hook)
+        _check_account_free(view, hook)
         _refuse_stolen_credentials(view, hook)
 
     async def _test_everywhere(self, hook: HookRecord, *, untested: bool) -> api.HookAdded:
@@ -252,6 +274,25 @@ class HookStoring:
         if (error := error_of(response.status, response.body)) is not None:
             raise error
         return cast("HookOutcome", parse(response.body))
+
+
+def _check_account_free(view: View, hook: HookRecord) -> None:
+    """Raise Conflict if another stored hook changes the same account for another secret.
+
+    Each would replace the other's password, or report it as one to remove. Only the type
+    `postgresql` gives every password a role of its own.
+    """
+    for other in (stored.record for stored in view.hooks.intact()):
+        if (
+            other.id != hook.id
+            and other.fields["secret"] != hook.fields["secret"]
+            and other.fields["type"] != "postgresql"
+            and identify_account(other.fields) == identify_account(hook.fields)
+        ):
+            raise errors.Conflict(
+                f"hook {other.id!r} already changes this account's password, for secret "
+                f"{other.fields['secret']!r}; use that secret, or name another account"
+            )
 
 
 def _refuse_stolen_credentials(view: View, hook: HookRecord) -> None:

@@ -11,7 +11,9 @@ from strongroom.cluster.control.operations.scheduled import Scheduled
 from strongroom.cluster.control.policy import ADMIN as ADMINS
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules import stored_hooks
+from strongroom.cluster.dispatcher.lost_reports import Report
 from strongroom.cluster.features.hook_programs.manager import read_database_hook
+from strongroom.cluster.features.hook_programs.server import PORTS
 from strongroom.cluster.features.hook_programs.storing import HookStoring
 from strongroom.cluster.hook.hooks import Hooks
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
@@ -25,6 +27,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.store.records.hooks import HookRecord
 from strongroom.cluster.store.records.kinds import Kind
+from strongroom.cluster.store.records.members import LostVersion
 from strongroom.cluster.store.records.secrets import OwedRevocation
 from tests.harness.servers.database import write_hook_config
 from tests.harness.servers.hook_endpoint import Authority
@@ -41,7 +44,10 @@ class Site:
         self.lab = lab
         self.hooks = Hooks(directory, 1, read_database_hook, stored_hooks.StoredHooks(lab.view))
         (manager,) = lab.view.managers
-        self.storing = HookStoring(lab.requests, self.hooks, lab.entropy, manager, None)
+        self.lost = []
+        self.storing = HookStoring(
+            lab.requests, self.hooks, lab.entropy, manager, None, self.lost.copy
+        )
         self.scheduled = Scheduled(lab.requests, lab.entropy, self.hooks)
 
     async def add(self, name="db", files=None, principal=LOCAL_ROOT, **changed):
@@ -124,10 +130,30 @@ async def test_stored_password_is_kept_for_the_hook_and_for_the_same_login(site)
 @pytest.mark.parametrize("kind", ["redis", "mariadb", "postgresql-one-role"])
 async def test_second_secret_for_the_same_account_is_refused(site, kind):
     await site.add(type=kind)
-    with pytest.raises(Conflict, match="hook 'db' already changes"):
-        await site.add("copy", type=kind, secret="other")
+    for address in ("::1", "LocalHost", f"127.0.0.1:{PORTS[kind]}"):
+        with pytest.raises(Conflict, match="hook 'db' already changes"):
+            await site.add("copy", type=kind, secret="other", address=address, ca_file="")
+    await site.add("elsewhere", type=kind, secret="other", address="127.0.0.1:1")
     await site.add("renamed", type=kind)
     await site.add("roles", type="postgresql", secret="other")
+
+
+async def test_stored_hooks_are_listed_although_the_hook_directory_does_not_exist(lab, tmp_path):
+    site = Site(lab, tmp_path / "missing")
+    await site.add()
+    assert site.hooks.listed() == [("db", "redis", "")]
+
+
+async def test_hook_that_can_revoke_the_role_of_a_lost_version_is_not_removed(site):
+    await site.add(type="postgresql")
+    secret = site.lab.view.secret_by_name("db")
+    site.lost.append(Report(None, LostVersion(secret.record.id, 2, "db", is_dropped=True)))
+    with pytest.raises(Conflict, match="backup lost"):
+        await site.remove()
+    (refusal,) = site.lab.requests.refusals.take()
+    assert (refusal.action, refusal.objects) == ("hook.remove", ("hook/db",))
+    site.lost.clear()
+    await site.remove()
 
 
 async def test_swapped_certificate_and_key_are_named(site, tmp_path):
