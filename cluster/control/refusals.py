@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 from datetime import timedelta
+from itertools import islice
 
 import msgspec
 import structlog
@@ -34,11 +35,17 @@ ENTRIES_PER_MINUTE = 60
 OBJECTS_PER_ENTRY = 200
 OBJECTS_PER_MINUTE = 1_000
 """The limit for the lists of all entries. Beyond it, each entry still lists its first object."""
+NAMES_PER_ENTRY = 10
+"""How many names a merged entry keeps that may be made up, such as the ids of removed tokens."""
 LAST_FLUSH_S = 2.0
 """The timeout for writing buffered refusals to the audit log when a manager shuts down."""
 SUMMARY_CALLER = "many"
 SUMMARY_ACTION = "refusals.summary"
 _Key = tuple[str, str, str, str]
+
+
+def _get_mentioned(entry: AuditEntry) -> tuple[str, ...]:
+    return entry.subjects.mentioned if entry.subjects else ()
 
 
 def _cut_objects(objects: Iterable[str], limit: int) -> tuple[str, ...]:
@@ -79,9 +86,11 @@ class Refusals:
             address = counted.address if counted.address == entry.address else ""
             count = counted.count + entry.count
             objects = _cut_objects((*counted.objects, *entry.objects), OBJECTS_PER_ENTRY)
-            self._table[key] = msgspec.structs.replace(
-                counted.with_subjects(existing=objects), count=count, address=address
+            named = dict.fromkeys((*_get_mentioned(counted), *_get_mentioned(entry)))
+            merged = counted.with_subjects(
+                existing=objects, mentioned=islice(named, NAMES_PER_ENTRY)
             )
+            self._table[key] = msgspec.structs.replace(merged, count=count, address=address)
         elif len(self._table) < TABLE_SIZE:
             self._table[key] = entry
         else:

@@ -82,10 +82,8 @@ class ClusterError(Exception):
     reason: Reason | None = None
     audit_detail = ""
     """If set, this error hides a denial of rights. The audit log records it, with this detail."""
-    audit_object = ""
-    """The object that `audit_detail` names, such as `secret/db`."""
-    is_audit_object_known = False
-    """Whether `audit_object` exists. A caller can make up any number of other names."""
+    audit_objects: tuple[tuple[str, str], ...] = ()
+    """The kind and name of each object that was denied. `audit_detail` names the first."""
     request_note = ""
     """Set by a client to the one among the error's notes that has the request's id."""
     answers_only_attempt = False

@@ -448,7 +448,7 @@ def _verify(args: Namespace) -> int:
 
 def _checkpoint_line(checkpoint: api.AuditCheckpoint | None) -> str:
     if checkpoint is None:
-        return "none, nothing was exported yet"
+        return "none, the store still has all entries"
     return (
         f"{cell(checkpoint.get('number'))} of {cell(checkpoint.get('at'))}; older entries are in "
         f"{cell(checkpoint.get('export'))} on manager {cell(checkpoint.get('exported_by'))}"

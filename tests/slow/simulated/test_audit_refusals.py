@@ -91,6 +91,41 @@ def test_attempt_to_attach_a_forbidden_secret_is_not_hidden_by_other_attempts(ru
     assert missing["count"] == 2
 
 
+def test_refused_request_is_in_the_history_of_each_forbidden_secret(running) -> None:
+    cluster, shell = running
+    add_deployer(cluster, shell, "greedy")
+    for name in ("first", "last"):
+        shell.ok("secret", "create", name, stdin=b"one")
+    flags = ("--secret=made-up", "--secret=first", "--secret=last", "--label=team=red")
+    shell.run("service", "create", "hoard", *flags, "--context=greedy")
+    for name in ("first", "last"):
+        (entry,) = query(shell, "--refused", "--resource", f"secret/{name}")
+        assert entry["objects"] == ["secret/first", "secret/last"]
+
+
+def test_each_removed_token_has_the_attempt_to_use_it_in_its_history(running) -> None:
+    cluster, shell = running
+    tokens = [shell.ok("operator", "add", f"late{n}", "--role=auditor").strip() for n in range(3)]
+    for token in tokens:
+        shell.ok("token", "rm", token.split("-")[3])
+    for token in tokens:
+        enrol(cluster, shell, "late", token)
+    for token in tokens:
+        (entry,) = query(shell, "--refused", "--resource", token)
+        assert entry["action"] == "operator.enrol"
+
+
+def test_attempt_to_remove_a_secret_that_is_in_use_is_in_its_history(running) -> None:
+    _, shell = running
+    shell.ok("secret", "create", "needed", stdin=b"one")
+    shell.ok("service", "create", "needy", "--secret=needed", "--detach")
+    assert shell.run("secret", "rm", "needed").code == 1
+    (entry,) = query(shell, "--refused", "--resource", "secret/needed")
+    assert (entry["action"], entry["count"]) == ("secret.remove", 1)
+    assert "in use" in entry["reason"]
+    shell.ok("service", "rm", "needy")
+
+
 def test_refusal_has_its_reason_and_is_found_by_its_address(running) -> None:
     cluster, shell = running
     add_deployer(cluster, shell, "nosy")
