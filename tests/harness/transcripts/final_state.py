@@ -64,6 +64,7 @@ def describe_state(cluster: SimulatedCluster, typed: str) -> set[str]:
 def _describe_records(view) -> list[str]:
     kinds = [kind for kind in Kind if kind.value not in HISTORY and kind is not Kind.SECRET_VALUE]
     records = [stored.record for kind in kinds for stored in view.table(kind).rows.values()]
+    records = [r for r in records if not r.id.startswith("cluster/uid-guard/")]  # as for "uid"
     names = {record.id: record.name for record in records if getattr(record, "name", "")}
 
     def mask(text: str) -> str:
