@@ -135,7 +135,9 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     # The current value may then add a version; see docs/reference/states.md#a-repeated-change.
     may_have_lost = modelled.hook or story.model.recovery or story.model.away
     require(not (typed == modelled.value and story.model.is_restored and may_have_lost))
-    must_refuse = modelled.must_refuse(typed, story.seen.secrets[secret].destroyed)
+    must_refuse = modelled.must_refuse(
+        typed, story.seen.secrets[secret].destroyed, is_urgent=overlap == "0s"
+    )
     # Otherwise the story itself would make Redis accept a stolen password that is then not stored.
     is_uncertain = typed != modelled.value and modelled.may_refuse(typed) and not must_refuse
     require(not (modelled.hook and is_uncertain))

@@ -148,13 +148,17 @@ class Secret:
         self.may_have_leaked |= earlier
         self.leaked |= earlier if certainly else set()
 
-    def must_refuse(self, value: str, destroyed: frozenset[int]) -> bool:
+    def must_refuse(
+        self, value: str, destroyed: frozenset[int], *, is_urgent: bool = False
+    ) -> bool:
         """Return whether storing `value` would return to one that the managers know has leaked.
 
-        They cannot recognise the value of a version in `destroyed`.
+        They cannot recognise the value of a version in `destroyed`. An urgent rotation itself marks
+        every earlier value as leaked.
         """
         stored = self.versions.keys() - destroyed
-        known = self.values_of(self.leaked & stored) | (self.marked & self.values_of(stored))
+        leaked = stored if is_urgent else self.leaked & stored
+        known = self.values_of(leaked) | (self.marked & self.values_of(stored))
         return value != self.value and value in known
 
     def may_refuse(self, value: str | None) -> bool:
