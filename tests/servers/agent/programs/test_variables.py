@@ -14,6 +14,7 @@ from strongroom.agent.programs.variables import WipeWatch, read_variables, run_w
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.node import running_node, start_agent_command, wait_for_exit
 from tests.harness.host.processes import list_children
+from tests.harness.polling import poll_until
 
 LARGEST = 32 * os.sysconf("SC_PAGE_SIZE") - len("KEY=\0")
 WAITS = ("sh", "-c", "echo started; read line")
@@ -74,6 +75,8 @@ async def test_exec_refuses_secrets_that_together_exceed_environment_limit(node)
     """
     await node.control.close()
     process = await start(node, {"A": b"a" * 100_000, "B": b"b" * 110_000}, "--", *WAITS)
+    # At the end of `execve`, the kernel writes the old limit back. Libraries are loaded after that.
+    await poll_until(lambda: "libc" in Path(f"/proc/{process.pid}/maps").read_text())
     resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
     await node.control.start()
     done = await wait_for_exit(process)
