@@ -87,10 +87,22 @@ class ObservedCluster:
         }
 
     def _read_records(self):
+        """Return the records once two backups in a row agree.
+
+        A backup that was due changes the cluster's record. And after a quorum recovery, the
+        managers replace the root key in the background, which makes the next backup due.
+        """
+        records = self._read_backup()
+        for _ in range(30):
+            earlier, records = records, self._read_backup()
+            clusters = (value for key, value in records.items() if key.startswith("cluster "))
+            if records == earlier and not next(clusters).get("root_rotation"):
+                return records
+        raise AssertionError("the store keeps changing")
+
+    def _read_backup(self):
         file = self.cluster.base / "state.backup"
-        for _ in range(2):  # a backup that was due changes the cluster's record
-            file.unlink(missing_ok=True)
-            self.ok(f"backup create {file} {{here}}")
+        self.ok(f"backup create {file} {{here}}")
         backup = OpenBackup.open(
             file, UnlockKey.parse(SecretBytes(self.cluster.unlock_key.encode()))
         )
