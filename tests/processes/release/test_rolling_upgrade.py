@@ -37,7 +37,8 @@ while True:
     try:
         assert (files / "pin").read_text().startswith("pin-")
         assert (files / "till.conf").read_text().startswith("<pin-")
-        ssl.create_default_context().load_cert_chain(files / "tls.crt", files / "tls.key")
+        one = (files / "..data").resolve()  # as the manual says: a renewal replaces the key too
+        ssl.create_default_context().load_cert_chain(one / "tls.crt", one / "tls.key")
         print("read", flush=True)
     except Exception as error:
         print(repr(error), flush=True)
