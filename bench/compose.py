@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from bench import boot, neighbours
+from bench import boot, neighbours, targets
 from tests.harness.containers.example import (
     CLUSTER,
     EXAMPLE,
@@ -110,7 +110,8 @@ def measure_agent_on_host() -> dict[str, boot.BootTimes]:
 def show_boots(what: str, boots: boot.BootTimes, local: boot.BootTimes) -> None:
     """Print the times in `boots`, and the delay compared with Docker's `local` volumes."""
     later = statistics.median(boots.started) - statistics.median(local.started)
-    show_times(f"boot, {what}: an unrelated container starts ({later:+.2f} s)", boots.started)
+    delay = f"{later:+.2f} s{', missed' if later > targets.BOOT_DELAY_S else ''}"
+    show_times(f"boot, {what}: an unrelated container starts ({delay})", boots.started)
     show_times(f"boot, {what}: `docker ps` responds", boots.responded)
 
 

@@ -95,7 +95,7 @@ def _format_section(section: str, rows: Sequence[Row]) -> str:
     shown = [row for row in rows if row.name not in SHOWN_BESIDE_PEERS]
     if section in WITHOUT_NOTES:
         shown = [replace(row, note="") for row in shown]
-    return as_table(shown)
+    return as_table(shown, with_targets=False)
 
 
 def replace_section(page: str, section: str, table: str) -> str:

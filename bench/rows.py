@@ -33,28 +33,27 @@ class Row:
     load: float
     """The machine's one-minute load average at the end of the measurement."""
     n: int
-    target: str
-    """The target for the value, such as "<= 15", or "" if there is none."""
-    met: bool | None
-    """Whether the value meets its target, or None if there is no target."""
     note: str
+
+    @property
+    def met(self) -> bool | None:
+        """Whether the value meets its target, or None if it has none or was not measured."""
+        target = get_target(self.name)
+        return target.is_met_by(self.value) if target and self.n else None
 
     @classmethod
     def of(
         cls, name: str, unit: str, samples: Sequence[float], share: float = MEDIAN, note: str = ""
     ) -> Self:
         """Summarise `samples` in a row. `share` selects the percentile, such as 0.99 for p99."""
-        value, target = percentile(samples, share), get_target(name)
         return cls(
             name=name,
             unit=unit,
-            value=_round_value(value),
+            value=_round_value(percentile(samples, share)),
             low=_round_value(min(samples)),
             high=_round_value(max(samples)),
             load=round(os.getloadavg()[0], 2),
             n=len(samples),
-            target="" if target is None else str(target),
-            met=None if target is None else target.is_met_by(value),
             note=note,
         )
 
@@ -62,7 +61,7 @@ class Row:
     def missing(cls, name: str, why: str) -> Self:
         """Return a placeholder row for a measurement that was skipped for the reason `why`."""
         load = round(os.getloadavg()[0], 2)
-        return cls(name, "", 0.0, 0.0, 0.0, load, 0, target="", met=None, note=f"not run: {why}")
+        return cls(name, "", 0.0, 0.0, 0.0, load, 0, note=f"not run: {why}")
 
     @classmethod
     def too_short(cls, name: str) -> Self:
@@ -100,16 +99,16 @@ def format_with_unit(value: float, unit: str) -> str:
     return f"{format_number(value)}/s" if unit == "1/s" else f"{format_number(value)} {unit}"
 
 
-def format_verdict(row: Row) -> str:
+def _format_verdict(row: Row) -> str:
     """Return a result's performance target and whether it is met, or "" if it has no target."""
-    if not row.target:
+    target = get_target(row.name)
+    if target is None or not row.n:
         return ""
-    bound, value = row.target.split()
-    sign = "≤" if bound == AT_MOST else "≥"
-    return f"{sign} {format_number(float(value))}: {'met' if row.met else '**missed**'}"
+    sign = "≤" if target.bound == AT_MOST else "≥"
+    return f"{sign} {format_number(target.value)}: {'met' if row.met else '**missed**'}"
 
 
-def as_table(rows: Sequence[Row]) -> str:
+def as_table(rows: Sequence[Row], *, with_targets: bool = True) -> str:
     """Return the rows as Markdown, without the columns that are empty."""
     cells = [
         {
@@ -119,7 +118,7 @@ def as_table(rows: Sequence[Row]) -> str:
             if row.n > 1
             else "",
             "n": str(row.n),
-            "target": format_verdict(row),
+            "target": _format_verdict(row) if with_targets else "",
             "note": row.note,
         }
         for row in rows

@@ -12,7 +12,7 @@ from bench.peers.sides import (
     SWARM,
     Work,
 )
-from bench.rows import Row, format_number, format_verdict, format_with_unit
+from bench.rows import Row, format_number, format_with_unit
 
 NOT_MEASURED: Final = "not measured"
 COLUMNS: Final = ((OURS, OURS_ON_SQLITE), (OPENBAO, OPENBAO_BY_DEFAULT), (SWARM,))
@@ -26,12 +26,12 @@ HEADLINES: Final = {
 
 
 def format_comparison(rows: Iterable[Row]) -> str:
-    """Return a Markdown table with a line per operation: each system's result, and the target."""
+    """Return a Markdown table with a line per operation, which has each system's result."""
     by_name = {row.name: row for row in rows}
     works = [name.removesuffix(f": {OURS}") for name in by_name if name.endswith(f": {OURS}")]
-    lines = [f"| what | {OURS} | {OPENBAO} | {SWARM} | target |", "|---|--:|--:|--:|---|"]
+    lines = [f"| what | {OURS} | {OPENBAO} | {SWARM} |", "|---|--:|--:|--:|"]
     for work in works:
-        cells = [work, *_format_cells(work, by_name, ratios=True), _format_targets(work, by_name)]
+        cells = [work, *_format_cells(work, by_name, ratios=True)]
         lines.append(f"| {' | '.join(cells)} |")
     missing = [f"\n{row.name}: {row.note}." for row in by_name.values() if not row.n]
     return "\n".join([*lines, *missing])
@@ -57,15 +57,6 @@ def _format_cells(work: str, rows: Mapping[str, Row], *, ratios: bool) -> list[s
         "; ".join(describe(side, sides[0]) for side in sides if f"{work}: {side}" in rows)
         for sides in COLUMNS
     ]
-
-
-def _format_targets(work: str, rows: Mapping[str, Row]) -> str:
-    found = [format_verdict(rows[f"{work}: {OURS}"])]
-    for peer in (OPENBAO, SWARM):
-        ahead = rows.get(f"{work}{AHEAD_OF}{peer}")
-        if ahead is not None and ahead.target:
-            found.append(f"{peer} {format_verdict(ahead)}")
-    return "; ".join(filter(None, found))
 
 
 def _format_value(row: Row) -> str:

@@ -1,7 +1,8 @@
 """The performance targets, keyed by the name of the benchmark result.
 
-They apply to a quiet machine with two cores, and cover what users wait or pay for. A missed target
-is reported, but fails nothing.
+They are this project's own aims, in the unit of their rows, and cover what users wait or pay for.
+They apply to two quiet cores of an AMD EPYC; a 2 GHz Intel Xeon can take twice as long. A
+benchmark's output says which are missed, but that fails nothing, and the docs do not show it.
 """
 
 from dataclasses import dataclass
@@ -17,9 +18,6 @@ class Target:
 
     bound: str
     value: float
-
-    def __str__(self) -> str:
-        return f"{self.bound} {self.value:g}"
 
     def is_met_by(self, value: float) -> bool:
         """Return whether `value` is within the bound."""
@@ -81,6 +79,7 @@ AGED_ROTATION: Final = "processor time of a rotation after 10000 rotations, over
 AGED_MEMORY: Final = "anonymous memory that 10000 rotations add to a manager"
 RESIDENT: Final = "resident memory of a manager on SQLite"
 LISTING: Final = "time for `secret ls`"
+GETTING: Final = "time for `strongroom-agent get`"
 CREATE_ALONE: Final = "time for a create, 1 caller"
 CREATE_TOGETHER: Final = "time for a create, 64 callers"
 ROTATION: Final = "rotation to one file"
@@ -95,10 +94,12 @@ EXEC_BASELINE: Final = "a257249e"
 """The commit at which the target for the start of `exec` was set."""
 EXEC_OVER_BASELINE: Final = f"exec, processor time over that of commit {EXEC_BASELINE}"
 IDLE_PROGRAMS: Final = "share of a core for 30 idle restartable programs"
+BOOT_DELAY_S: Final = 5
+"""How much later an unrelated container may start than beside Docker's local volumes."""
 
 _BESIDE_RELEASE: Final = dict.fromkeys(
     (
-        IDLE_ON_SQLITE, IDLE_ON_ETCD, CHECKS, AGED_MEMORY, RESIDENT, LISTING, CREATE_ALONE,
+        IDLE_ON_SQLITE, IDLE_ON_ETCD, CHECKS, AGED_MEMORY, RESIDENT, GETTING, CREATE_ALONE,
         CREATE_TOGETHER, ROTATION, FAILOVER, LOCAL_READ,
     ),
     Target(AT_MOST, 1.05),
@@ -142,6 +143,7 @@ _TARGETS: Final[dict[str, Target]] = {
     SLOWEST_VIEW: Target(AT_MOST, 300),
     **{LONGEST_STRETCH.format(*of): Target(AT_MOST, 200) for of in ((5, 10), (50, 1), (1, 10))},
     **_BESIDE_RELEASE,
+    LISTING: Target(AT_MOST, 0.85),
     AGED_ROTATION: Target(AT_MOST, 1.2),
     "rotate to new bytes in the service's file: ahead of OpenBao": Target(AT_LEAST, 27),
     "rotate to new bytes in the service's file: ahead of Docker Swarm": Target(AT_LEAST, 20),

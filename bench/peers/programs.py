@@ -5,29 +5,26 @@ docs/design/benchmarks.md#the-agents-commands describes the method.
 """
 
 import base64
-import compileall
 import contextlib
 import os
 import re
 import resource
 import shutil
 import subprocess
-import sysconfig
 import tempfile
 import time
-import venv
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench import targets
+from bench.installed import install_agent_commands
 from bench.peers import openbao
 from bench.peers.sides import AHEAD_OF, OPENBAO, OURS, CannotRun
 from bench.published import ROOT
 from bench.rows import Row
 from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES
-from strongroom.agent.cli import zipapp
 from strongroom.agent.programs.restart import PROBATION_S
 from tests.harness.clusters.running import running_cluster
 from tests.harness.host.processes import list_children
@@ -111,7 +108,7 @@ def compare_commands(*, full: bool) -> list[Row]:
         )
         words = ("kv", "get", "-mount=secret", "-field=value", SECRET)
         get = Command((bao.program, *words), value, bao.client_environment())
-        with _install(ROOT) as scripts:
+        with install_agent_commands(ROOT) as scripts:
             ours = Installation(scripts, run_dir)
             return [
                 *_measure_get(ours, get, rounds),
@@ -153,7 +150,7 @@ def _compare_with_baseline(ours: Installation, rounds: int) -> Row:
         return Row.missing(targets.EXEC_OVER_BASELINE, "this checkout lacks that commit")
     with tempfile.TemporaryDirectory(prefix="sr-baseline-") as source:
         subprocess.run(["tar", "-xC", source], input=archive, check=True)
-        with _install(Path(source)) as scripts:
+        with install_agent_commands(Path(source)) as scripts:
             sides = ours, replace(ours, scripts=scripts)
             new, old = take_turns([side.build_exec(SHORT_PROGRAM) for side in sides], rounds)
     ratios = _divide(new.processor_ms, old.processor_ms)
@@ -199,25 +196,6 @@ def _compare(work: str, unit: str, own: Sequence[float], theirs: Sequence[float]
 
 def _divide(samples: Sequence[float], divisors: Sequence[float]) -> list[float]:
     return [sample / divisor for sample, divisor in zip(samples, divisors, strict=True)]
-
-
-@contextlib.contextmanager
-def _install(source: Path) -> Iterator[Path]:
-    """Install the source tree `source` in a temporary venv, and yield its `bin` directory.
-
-    `get` and `exec` need only the standard library, so no dependency is installed.
-    """
-    with tempfile.TemporaryDirectory(prefix="sr-programs-") as base:
-        venv.create(base, symlinks=True)
-        package = Path(sysconfig.get_path("purelib", "venv", {"base": base}), "strongroom")
-        ignored = shutil.ignore_patterns("__pycache__", "lab")
-        shutil.copytree(source / "strongroom", package, ignore=ignored)
-        for module in zipapp.MODULES:  # all that these commands import
-            compileall.compile_file(package / module, quiet=2)
-        launcher = Path(shutil.copy(source / "packaging/bin/strongroom-agent", Path(base, "bin")))
-        launcher.write_text(launcher.read_text().replace("/opt/strongroom", base))
-        subprocess.run(["chmod", "-R", "a+rx", base], check=True)
-        yield launcher.parent
 
 
 @contextlib.contextmanager

@@ -1,20 +1,20 @@
 """Compares this checkout with the previous release: latencies, and a new manager's memory."""
 
 import statistics
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
 from bench import targets
-from bench.commands import LISTED, enrol_auditor, fill_with_secrets, list_secrets
+from bench.commands import LISTED, enrol_auditor, fill_with_secrets, list_secrets, time_in_turns
 from bench.deliveries import time_deliveries
 from bench.elections import time_failover
+from bench.installed import install_agent_commands
 from bench.load import Target, start_generator
 from bench.memory import RESIDENT, SECRETS, read_memory_mb
-from bench.peers import local_reads
-from bench.release.sides import Extent, Sample, compare, start_testbeds, take_turns
+from bench.peers import local_reads, programs
+from bench.release.sides import RELEASES, Extent, Sample, compare, start_testbeds, take_turns
 from bench.rows import Row
 from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES, Testbed, build_create_request
 from tests.harness.clusters.command_line import CommandLine
@@ -23,6 +23,8 @@ ROTATIONS: Final = 15
 """The number of rotations whose median makes one sample."""
 CREATES: Final = {targets.CREATE_ALONE: (1, 60), targets.CREATE_TOGETHER: (64, 640)}
 """The number of callers, and of the creates that make one sample, by the name of the row."""
+STARTS: Final = 5
+"""The number of runs of a command whose median makes one sample."""
 MEMORY_ROUNDS: Final = 3
 READERS: Final = 16
 READ_S: Final = 0.3
@@ -48,6 +50,19 @@ def measure_listing(extent: Extent) -> Iterator[Row]:
             fill_with_secrets(testbed, LISTED)
         samples = [partial(_time_listing, enrol_auditor(testbed)) for testbed in sides]
         yield _compare_times(targets.LISTING, samples, extent)
+
+
+def measure_get(extent: Extent) -> Iterator[Row]:
+    """Time `strongroom-agent get` until it has printed the value, each release at its own agent."""
+    value = "v" * VALUE_BYTES
+    with start_testbeds("sqlite") as sides, ExitStack() as stack:
+        samples = []
+        for testbed, release in zip(sides, RELEASES, strict=True):
+            testbed.cluster.rotate(SECRET, value.encode())
+            scripts = stack.enter_context(install_agent_commands(release.source))
+            command = programs.Installation(scripts, testbed.agent.run_dir).build_get(value)
+            samples.append(partial(_time_command, command))
+        yield _compare_times(targets.GETTING, samples, extent)
 
 
 def measure_reads(extent: Extent) -> Iterator[Row]:
@@ -90,9 +105,11 @@ def _compare_times(name: str, samples: Sequence[Sample], extent: Extent) -> Row:
 
 
 def _time_listing(shell: CommandLine) -> float:
-    started = time.perf_counter()
-    list_secrets(shell)
-    return (time.perf_counter() - started) * 1_000
+    return statistics.median(time_in_turns([partial(list_secrets, shell)], STARTS)[0])
+
+
+def _time_command(command: programs.Command) -> float:
+    return statistics.median(programs.take_turns([command], STARTS)[0].until_output_ms)
 
 
 def _time_rotations(testbed: Testbed) -> float:

@@ -29,6 +29,7 @@ ACTIVE: Final[dict[str, Callable[[Extent], Iterable[Row]]]] = {
     "age": measure_ageing,
     "checks": measure_health_checks,
     "list": paths.measure_listing,
+    "get": paths.measure_get,
     "read": paths.measure_reads,
     "creates": paths.measure_creates,
     "rotation": paths.measure_rotation,

@@ -12,6 +12,7 @@ from bench.rows import Row, format_with_unit
 from bench.testbed import QUICK, Testbed, start_testbed
 from tests.harness.release.releases import NEW, PREVIOUS
 
+RELEASES: Final = (NEW, PREVIOUS)
 Sample = Callable[[], float]
 """A function that runs an operation once, and returns its measured cost."""
 
@@ -43,7 +44,7 @@ def start_testbeds(engine: str) -> Iterator[list[Testbed]]:
     with contextlib.ExitStack() as stack:
         yield [
             stack.enter_context(start_testbed(QUICK, managers, engine, prepare_scripts(release)))
-            for release in (NEW, PREVIOUS)
+            for release in RELEASES
         ]
 
 

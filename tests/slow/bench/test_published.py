@@ -17,13 +17,12 @@ from bench.published import (
     README,
     ROOT,
     RUNS,
-    load_rows,
     load_runs,
     publish,
     render_pages,
 )
 from bench.release.sides import compare
-from bench.rows import Row, as_table
+from bench.rows import Row, as_report, as_table
 from bench.summary import NOT_MEASURED
 from tests.harness.release.releases import PREVIOUS
 
@@ -81,9 +80,9 @@ def test_publishing_results_updates_benchmark_page_chart_and_readme(copy):
     for section, rows in {"socket": [], "programs": [], "peers": work, "rest": rest}.items():
         publish(section, rows, copy)
     page, readme = read_copy(copy, PAGE), read_copy(copy, README)
-    assert "| 1,500/s | 1,000/s (1.5) |  | OpenBao ≥ 2: **missed** |" in page
-    assert "| 500 ms | 3 s (6); with default timing 11 s (22) |  |  |" in page
-    assert "| idle writes of a server | 100 MB a day | 0 MB a day |  |  |" in page
+    assert "| 1,500/s | 1,000/s (1.5) |  |\n" in page
+    assert "| 500 ms | 3 s (6); with default timing 11 s (22) |  |\n" in page
+    assert "| idle writes of a server | 100 MB a day | 0 MB a day |  |\n" in page
     assert "swarm: not run: needs root." in page
     assert "4 ratios to the peers, from 0.5 to 22. Strongroom is behind in 1 of them" in page
     assert "has the new value | not measured |" in readme
@@ -99,10 +98,13 @@ def test_row_names_are_unique_across_tables_of_benchmark_page():
     assert [name for name, count in names.items() if count > 1] == []
 
 
-def test_benchmark_page_shows_every_missed_target():
-    missed = [row for row in load_rows() if row.met is False]
-    tables = re.findall(r"<!-- begin: .*?<!-- end: ", render_pages()[PAGE], re.DOTALL)
-    assert "".join(tables).count("**missed**") == len(missed)
+def test_missed_target_is_in_the_output_but_the_page_has_only_the_figure(copy):
+    rows = [Row.of(targets.TO_FILE, "ms", [16.0])]
+    assert "≤ 15: **missed**" in as_report(rows)
+    publish("deliveries", rows, copy)
+    page = read_copy(copy, PAGE)
+    assert f"| {targets.TO_FILE} | 16 ms | 1 |\n" in page
+    assert re.findall(r"\b(?:missed|targets?)\b.*\|", page) == []
 
 
 def test_release_comparison_shows_old_and_new_measurements_and_flags_a_missed_target():
