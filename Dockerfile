@@ -19,7 +19,7 @@ RUN cd /engine && sed -i 's/\r$//' fetch_etcd.sh && sh fetch_etcd.sh /out/etcd /
 
 FROM ${BASE_IMAGE} AS dependencies
 WORKDIR /build
-COPY requirements.lock requirements-dev.lock lab/compose/install_pinned.sh .wheel[s] ./
+COPY requirements.lock tools/locks/requirements-dev.lock lab/compose/install_pinned.sh .wheel[s] ./
 RUN sed -i 's/\r$//' *.lock install_pinned.sh && sh install_pinned.sh dependencies
 
 FROM dependencies AS packages

@@ -28,7 +28,7 @@ RAFTOS_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
 Its dependencies are skipped, because they do not install on current Python versions. It is built
 with the tools that are already installed.
 """
-_LOCK = "requirements-dev.lock"
+_LOCK = "tools/locks/requirements-dev.lock"
 _TOOLS = ("etcd-*", "faketime", "openssh", "pip")
 """What `make lab` and `make test` need of .tools. The other tests' programs are far larger."""
 _TIMEOUT_S = 900.0

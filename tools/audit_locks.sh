@@ -8,7 +8,7 @@ python3 -m venv --clear "$venv"
 "$venv/bin/python" -m pip --quiet --disable-pip-version-check install pip-audit
 
 status=0
-for lock in requirements*.lock {bench,lab}/*/requirements.lock; do
+for lock in requirements.lock tools/locks/*.lock {bench,lab}/*/requirements.lock; do
     echo "== $lock"
     "$venv/bin/pip-audit" --strict --disable-pip --require-hashes --requirement "$lock" "$@" || status=1
 done

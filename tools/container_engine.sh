@@ -191,7 +191,7 @@ fetch_wheels() { # for the image's Python, whatever this machine's is
     local backend='hatchling|packaging|pathspec|pluggy|trove-classifiers'
     local scanner='certifi|charset-normalizer|detect-secrets|requests|urllib3'
     awk -v names="^($backend|$scanner)==" '/^[A-Za-z0-9]/ { keep = $1 ~ names } keep' \
-        requirements-dev.lock | cat requirements.lock - >"$lock"
+        tools/locks/requirements-dev.lock | cat requirements.lock - >"$lock"
     wheels=$cache/wheels-$suite-$(sha256sum "$lock" | cut -c1-12)
     if [[ ! -d $wheels ]]; then
         say "fetching wheels"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Make build/GROUP-venv from requirements-GROUP.lock and this checkout. Does nothing when it is up to date.
+# Make build/GROUP-venv from tools/locks/requirements-GROUP.lock and this checkout. Does nothing when it is up to date.
 #
 #   tools/setup_group_venv.sh fuzz|site
 #
@@ -7,7 +7,7 @@
 set -euo pipefail
 
 venv=build/$1-venv
-lock=requirements-$1.lock
+lock=tools/locks/requirements-$1.lock
 
 key=$({ pwd -P; .venv/bin/python -c 'import sys; print(sys.version)'; cat "$lock"; } | sha256sum | cut -c1-32)
 stamp=$venv/.strongroom-$key

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Make .venv from requirements-dev.lock and this checkout. Does nothing when it is up to date.
+# Make .venv from tools/locks/requirements-dev.lock and this checkout. Does nothing when it is up to date.
 #
 #   tools/setup_venv.sh lab [PYTHON]    what the lab needs
 #   tools/setup_venv.sh all [PYTHON]    the tests' and developers' tools too
@@ -12,7 +12,7 @@ scripts=$(dirname "$0")
 
 scope=$1
 venv=.venv
-lock=requirements-dev.lock
+lock=tools/locks/requirements-dev.lock
 # Beside the runtime dependencies: the extra `lab`, and what builds this package and raftos.
 lab_packages="certifi charset-normalizer detect-secrets requests urllib3"
 lab_packages+=" editables hatchling packaging pathspec pluggy setuptools tomlkit trove-classifiers"

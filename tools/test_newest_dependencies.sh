@@ -19,7 +19,7 @@ with open("pyproject.toml", "rb") as file:
         print(Requirement(dependency).name)
 PYTHON
 # The test tools stay at their locked versions, so that a failure points to the product.
-grep -oE '^(hypothesis|pytest[a-z-]*)==\S+' requirements-dev.lock >>"$venv/requirements.txt"
+grep -oE '^(hypothesis|pytest[a-z-]*)==\S+' tools/locks/requirements-dev.lock >>"$venv/requirements.txt"
 "${pip[@]}" install --quiet --no-compile -r "$venv/requirements.txt"
 "${pip[@]}" install --quiet --no-deps -e .
 "${pip[@]}" list --format freeze

@@ -52,7 +52,7 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/pip
-          key: ubuntu-${{ hashFiles('requirements*.lock') }}
+          key: ubuntu-${{ hashFiles('requirements.lock', 'tools/locks/*.lock') }}
       # Without CI, as on a laptop: what needs root or a user namespace is skipped.
       - run: env -u CI make lab
       - run: env -u CI make test-standalone
@@ -68,7 +68,7 @@ jobs:
       - uses: actions/cache/restore@v4
         with:
           path: ~/.cache/pip
-          key: ubuntu-${{ hashFiles('requirements*.lock') }}
+          key: ubuntu-${{ hashFiles('requirements.lock', 'tools/locks/*.lock') }}
       - name: Give root the cache; pip uses none that belongs to another account
         run: mkdir -p ~/.cache/pip && sudo cp -r ~/.cache/pip /var/cache/pip
       - run: sudo CI=true PIP_CACHE_DIR=/var/cache/pip make lab PYTHON="$(command -v python3)"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-LOCKS = ("requirements.lock", "requirements-dev.lock")
-FUZZ_LOCK = "requirements-fuzz.lock"
-SITE_LOCK = "requirements-site.lock"
+LOCKS = ("requirements.lock", "tools/locks/requirements-dev.lock")
+FUZZ_LOCK = "tools/locks/requirements-fuzz.lock"
+SITE_LOCK = "tools/locks/requirements-site.lock"
 RAFTOS_LOCK = "lab/raftos/requirements.lock"
 PEERS_LOCK = "bench/peers/requirements.lock"
 _PIN = re.compile(r"^([a-z0-9][a-z0-9._-]*)==(\S+)(.*?)(?=^\S|\Z)", re.MULTILINE | re.DOTALL)

@@ -40,13 +40,13 @@ runs:
       uses: actions/cache@v4
       with:
         path: /var/cache/strongroom
-        key: debian-${{ steps.week.outputs.name }}-${{ hashFiles('requirements*.lock', 'tools/*.sh') }}
+        key: debian-${{ steps.week.outputs.name }}-${{ hashFiles('requirements.lock', 'tools/locks/*.lock', 'tools/*.sh') }}
         restore-keys: debian-${{ steps.week.outputs.name }}-
     - if: inputs.save-cache != 'true'
       uses: actions/cache/restore@v4
       with:
         path: /var/cache/strongroom
-        key: debian-${{ steps.week.outputs.name }}-${{ hashFiles('requirements*.lock', 'tools/*.sh') }}
+        key: debian-${{ steps.week.outputs.name }}-${{ hashFiles('requirements.lock', 'tools/locks/*.lock', 'tools/*.sh') }}
         restore-keys: debian-${{ steps.week.outputs.name }}-
     - shell: bash
       run: tools/install_test_packages.sh

@@ -13,6 +13,7 @@ from tests.harness.release.history import COMMITS, PREVIOUS_VERSION
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
+DEVELOPMENT_LOCK = Path("tools/locks/requirements-dev.lock")
 
 
 @functools.cache
@@ -32,7 +33,8 @@ def unpack_previous_release() -> Path:
     shutil.copytree(LAB / ".tools", tree / ".tools")
     _fetch_wheels(tree)
     # A release takes only build tools and the scanner from this file, and gets today's wheels.
-    shutil.copy(LAB / "requirements-dev.lock", tree)
+    (release_lock,) = tree.rglob(DEVELOPMENT_LOCK.name)
+    shutil.copy(LAB / DEVELOPMENT_LOCK, release_lock)
     # With today's line ends and modes, the builder finds the dependencies in its cache.
     if all((tree / name).read_text() == (LAB / name).read_text() for name in DEPENDENCY_FILES):
         for name in DEPENDENCY_FILES:

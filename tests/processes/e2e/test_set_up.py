@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
+DEVELOPMENT_LOCK = "tools/locks/requirements-dev.lock"
 PYTHON = """#!/bin/sh
 case "$*" in
 *"-m pip"*) echo "$*" >>calls ;;
@@ -25,7 +26,7 @@ def set_up(checkout, *arguments):
 
 @pytest.fixture
 def checkout(tmp_path):
-    for name in ("requirements.lock", "requirements-dev.lock", "strongroom", "pyproject.toml"):
+    for name in ("requirements.lock", "tools", "strongroom", "pyproject.toml"):
         (tmp_path / name).symlink_to(ROOT / name)
     for name in ("first", "second"):
         (tmp_path / name).write_text(PYTHON)
@@ -48,7 +49,7 @@ def list_work(checkout, scope, python=""):
 def test_venv_setup_skips_dependency_sets_that_are_already_installed(checkout):
     assert list_work(checkout, "lab", "first") == ["venv by first", ".venv/lab.lock"]
     assert list_work(checkout, "lab", "first") == []
-    assert list_work(checkout, "all", "first") == ["requirements-dev.lock"]
+    assert list_work(checkout, "all", "first") == [DEVELOPMENT_LOCK]
     assert list_work(checkout, "lab", "first") == []
 
 
@@ -65,7 +66,7 @@ def test_lab_virtualenv_has_the_runtime_dependencies_but_no_developer_tools(chec
 def test_venv_keeps_its_python_interpreter_until_a_different_one_is_requested(checkout):
     list_work(checkout, "all", "first")
     assert list_work(checkout, "all") == []
-    assert list_work(checkout, "all", "second") == ["venv by second", "requirements-dev.lock"]
+    assert list_work(checkout, "all", "second") == ["venv by second", DEVELOPMENT_LOCK]
 
 
 def test_locked_dependencies_are_reinstalled_after_another_tool_replaced_a_package(checkout):
@@ -73,15 +74,15 @@ def test_locked_dependencies_are_reinstalled_after_another_tool_replaced_a_packa
     package.mkdir(parents=True)
     list_work(checkout, "all", "first")
     package.rename(package.with_name("h11-0.17.dist-info"))
-    assert list_work(checkout, "all") == ["requirements-dev.lock"]
+    assert list_work(checkout, "all") == [DEVELOPMENT_LOCK]
 
 
 def test_venv_without_pip_is_recreated(tmp_path):
     """Pressing Ctrl-C while a venv is being created can leave it without pip. If `setup_venv.sh`
     reused that venv, every later package installation would fail.
     """
-    for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
-        (tmp_path / empty).parent.mkdir(exist_ok=True)
+    for empty in (DEVELOPMENT_LOCK, "strongroom/__init__.py", "pyproject.toml"):
+        (tmp_path / empty).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / empty).touch()
     make_venv = [sys.executable, "-m", "venv", "--without-pip", ".venv"]
     subprocess.run(make_venv, cwd=tmp_path, check=True)
