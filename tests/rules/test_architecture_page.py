@@ -38,7 +38,8 @@ def test_architecture_docs_list_every_feature_package_with_its_dependencies(root
 
 
 def test_files_and_symbols_cited_in_guides_exist(root: Path) -> None:
-    pages = (PAGE, "docs/design/reading-path.md", HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
+    pages = [PAGE, HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md"]
+    pages += [f"docs/design/{name}.md" for name in ("reading-path", "changing", "testing")]
     text = "".join((root / page).read_text() for page in pages)
     places = [place for place in list_places(text) if place.path.startswith(("agent/", "cluster/"))]
     assert places
