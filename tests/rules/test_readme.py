@@ -32,7 +32,7 @@ def parse_duration(svg):
 
 
 def test_readme_places_its_animation_below_the_quick_start_commands(root):
-    opening = (root / "README.md").read_text().partition("\n## Three uses")[0]
+    opening = (root / "README.md").read_text().partition("\n## Learn and teach")[0]
     assert re.search(rf"(?s)\nmake lab .*\nmake test .*<img src=.{RECORDING}. alt=.\w", opening)
 
 

@@ -20,7 +20,7 @@ from tests.systems.year.application import Application
 
 (INSTALL,), (FIRST_SETUP,) = (
     re.findall(r"```sh\n(.*?)\n```", read_section(ROOT, place), re.DOTALL)
-    for place in ("README#a-first-example", "README#a-cluster-that-keeps-its-data")
+    for place in ("README#try-it", "README#keep-a-cluster")
 )
 DATABASE = "10.0.0.250"
 SECRETS = "--secret db-password --config source=db-url,target=DATABASE_URL"
