@@ -3,7 +3,7 @@
 After a restore, team memberships and keys are suspended until an admin admits them. Format 2 had no
 fields for that, so the rights were *parked*: stored as JSON in the `owner` field of special
 `NameRecord`s. A team or key may have changed since, which makes its parked right obsolete. Such a
-right is dropped. Source: docs/reference/formats.md.
+right is dropped. Source: docs/design/stored-data.md.
 """
 
 from collections.abc import Iterator
