@@ -21,6 +21,7 @@ Each command is also a flag of `strongroom lab task`, such as `--hint`.
 _EPILOG = """\
 examples:
   strongroom lab                             the tour: predict each step, then see it
+  strongroom lab --only third-party          only the tour's steps for one claim or idea
   strongroom lab --list                      list the scenarios
   strongroom lab --scenario locked           run one of them
   strongroom lab --scenario locked --auto    without waiting; fails if anything differs
@@ -45,6 +46,12 @@ def add_arguments(parser: Parser) -> None:
     parser.add_argument("--list", action="store_true", help="list the scenarios")
     parser.add_argument(
         "--scenario", default="tour", metavar="NAME", help="the scenario to run (default: tour)"
+    )
+    parser.add_argument(
+        "--only",
+        metavar="TOPIC",
+        help="show only the tour's steps for one claim (distribution, applications, third-party) "
+        "or one idea (raft, encryption, identity, least-privilege, memory)",
     )
     parser.add_argument("--auto", "--once", action="store_true", help="do not wait for Enter")
     parser.add_argument(

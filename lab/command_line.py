@@ -12,7 +12,7 @@ from strongroom.lab.machine.installation import PLACE_FLAGS, adapt_commands, fin
 from strongroom.lab.machine.layout import Layout, default_runtime, default_state
 from strongroom.lab.runtime import cleanup, service_shell
 from strongroom.lab.runtime.storage import choose_storage
-from strongroom.lab.scenarios import SCENARIOS, scenario_named
+from strongroom.lab.scenarios import SCENARIOS, limit_to_topic, scenario_named
 from strongroom.lab.tasks import desk, membership, trainer, verdict
 from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Student
@@ -101,6 +101,8 @@ def _run(arguments: argparse.Namespace, layout: Layout) -> int:
             return bundle.run(layout.repository, arguments.output)
         case _:
             scenario = scenario_named(arguments.scenario)
+            if arguments.only is not None:
+                scenario = limit_to_topic(scenario, arguments.only)
             _refuse_inside_exercise(layout)
             storage = choose_storage(arguments.engine, layout.repository)
             return conductor.run(scenario, layout, storage, _options(arguments))

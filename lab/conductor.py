@@ -31,8 +31,8 @@ from strongroom.lab.predictions import Predictions
 from strongroom.lab.runtime import cleanup, page, stage
 from strongroom.lab.runtime.stage import Lab, Step
 from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS, Storage
-from strongroom.lab.scenarios import Scenario
-from strongroom.lab.terminal.narrator import Narrator, Observation, Verdict
+from strongroom.lab.scenarios import CLAIMS, TOUR, Scenario
+from strongroom.lab.terminal.narrator import Narrator, Observation, Verdict, describe_value
 from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 CONTEXT = "lab"
@@ -78,8 +78,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
         )
         return _conclude(narrator)
     try:
-        story = (storage, scenario.managers, scenario.init_options)
-        with lab_up(layout, narrator, *story, keeps=options.keeps) as lab:
+        with lab_up(layout, narrator, storage, scenario.managers, keeps=options.keeps) as lab:
             _run_scenario(lab, scenario, options)
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
@@ -118,15 +117,13 @@ def lab_up(
     narrator: Narrator,
     storage: Storage,
     managers: tuple[str, ...],
-    init_options: tuple[str, ...] = (),
     *,
     keeps: bool = False,
 ) -> Iterator[Lab]:
     """Prepare a lab for a `with` block, and remove its processes and mounts afterwards.
 
-    No process is started yet. `managers` has the names of the cluster's managers, and
-    `init_options` has extra flags for creating the cluster. If `keeps` is true, the lab's data
-    stays on disk.
+    No process is started yet. `managers` has the names of the cluster's managers. If `keeps` is
+    true, the lab's data stays on disk.
 
     Raises LabError if the lab's directories or ports cannot be used.
     """
@@ -150,7 +147,7 @@ def lab_up(
             cleanup.prepare(layout, capabilities.means)
             stage.copy_programs(layout)
             stage.write_environment(layout, CONTEXT)
-            story = (storage.limit_managers(managers), init_options, storage)
+            story = (storage.limit_managers(managers), storage)
             yield Lab(layout, capabilities, narrator, shell, processes, *story)
         finally:
             # A second Ctrl-C must not leave processes and mounts behind.
@@ -200,6 +197,8 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         except KeyboardInterrupt:  # the steps are over, so their result is the exit code
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
+    if scenario is TOUR:
+        _list_claims(lab)
     predictions.show_score()
     if scenario.next_task:
         lab.narrator.say(
@@ -210,14 +209,25 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         _stay_up(lab)
 
 
+def _list_claims(lab: Lab) -> None:
+    for claim in CLAIMS:
+        numbers = [TOUR.steps.index(step) + 1 for step in claim.steps]
+        steps = f"step{'s' * (len(numbers) > 1)} {describe_value(numbers)}"
+        lab.narrator.say(f"Claim of {steps}: {claim.subject}.")
+
+
 def _run_steps(
     lab: Lab, scenario: Scenario, predictions: Predictions, *, condensed: bool, shows: bool
 ) -> None:
     for number, step in enumerate(scenario.steps, 1):
-        text = step.choose_text(lab.capabilities, lab.storage)
-        lab.narrator.step(f"{number:<2} {step.title}", text)
+        title = f"{number:<2} {step.title}"
         try:
-            _run_step(lab, scenario, step, predictions, condensed=condensed)
+            if scenario.shows(step):
+                lab.narrator.step(title, step.choose_text(lab.capabilities, lab.storage))
+                _run_step(lab, scenario, step, predictions, condensed=condensed)
+            elif step.is_setup:
+                with lab.narrator.quiet_step(title):
+                    step.run(lab)
             if shows:
                 page.show(lab)
         except LabError as error:
@@ -256,9 +266,12 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
         your programs, the services: here red, blue and twitter."""
     )
     lab.narrator.output(f"{_PICTURE} ")
+    scope = "The answers name the five ideas of the design."
+    if scenario.topic:
+        scope = f"This run shows one topic: {scenario.topic.subject}."
     lab.narrator.say(
-        f"""Guess the result of each step, then see its main commands and their output. The answers
-        name the five ideas of the design. $LAB and $LAB_STATE are the lab's directories.
+        f"""Guess the result of each step, then see its main commands and their output. {scope}
+        $LAB and $LAB_STATE are the lab's directories.
         `strongroom lab --verbose` prints every command and check. The manual is
         {find_manual_page(scenario.tutorial)}"""
     )

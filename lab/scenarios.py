@@ -1,9 +1,9 @@
 """The lab's scenarios and their steps, in the order that `strongroom lab --list` shows."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from strongroom.lab.machine.layout import MANAGERS
-from strongroom.lab.runtime.stage import Step
+from strongroom.lab.runtime.stage import Idea, Step
 from strongroom.lab.steps import (
     bad_rotation,
     by_itself,
@@ -34,6 +34,16 @@ from strongroom.lab.terminal.shell import LabError
 
 
 @dataclass(frozen=True, slots=True)
+class Topic:
+    """A claim or an idea of the design, and the steps of the tour that show it."""
+
+    name: str
+    """The value of `strongroom lab --only`."""
+    subject: str
+    steps: tuple[Step, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Scenario:
     """A guided demonstration: a sequence of steps, and the cluster that they need."""
 
@@ -45,8 +55,6 @@ class Scenario:
     steps: tuple[Step, ...]
     managers: tuple[str, ...] = MANAGERS
     """The names of the managers to start. A single manager makes the scenario start faster."""
-    init_options: tuple[str, ...] = ()
-    """Extra flags for `strongroom init`."""
     cast: str = ""
     """Who takes part in the scenario, as a phrase such as "one manager and two agents".
 
@@ -58,17 +66,25 @@ class Scenario:
     """Whether each step's output is shortened to one screen, unless `--verbose` is given."""
     next_task: str = ""
     """The exercise to suggest when the scenario ends."""
+    topic: Topic | None = None
+    """If set, only this topic's steps are shown."""
 
     @property
     def arguments(self) -> str:
         """The arguments of `strongroom lab` that select this scenario."""
+        if self.topic:
+            return f"--only {self.topic.name}"
         return "" if self is TOUR else f"--scenario {self.name}"
+
+    def shows(self, step: Step) -> bool:
+        """Return whether `step` is among the steps that the trainer chose."""
+        return self.topic is None or step in self.topic.steps
 
 
 TOUR = Scenario(
     name="tour",
-    summary="the basics: create a cluster, deliver secrets, attack, rotate, kill the leader, "
-    "unlock",
+    summary="the basics: create a cluster, deliver secrets and certificates, attack, rotate, kill "
+    "the leader",
     steps=(
         founding.STEP,
         placing.STEP,
@@ -76,6 +92,7 @@ TOUR = Scenario(
         isolation.NEIGHBOUR,
         isolation.STOLEN_KEY,
         disk.STEP,
+        red_to_red.STEP,
         rotation.STEP,
         failover.STEP,
         majority.STEP,
@@ -84,6 +101,35 @@ TOUR = Scenario(
     condensed=True,
     next_task=TASKS[0].name,
     tutorial="docs/tutorial/lab.md#take-the-tour",
+)
+
+CLAIMS = (
+    Topic(
+        "distribution",
+        "secrets are encrypted, and go only where needed",
+        (founding.STEP, placing.STEP, isolation.STOLEN_KEY, disk.STEP),
+    ),
+    Topic(
+        "applications",
+        "files stay in memory, and red talks only to red",
+        (files.STEP, isolation.NEIGHBOUR, red_to_red.STEP),
+    ),
+    Topic("third-party", "one command swaps a third party's credential", (rotation.STEP,)),
+)
+
+
+def _select_idea(name: str, idea: Idea, *more: Step) -> Topic:
+    named = (step for step in TOUR.steps if step.question and idea in step.question.ideas)
+    return Topic(name, idea, (*named, *more))
+
+
+TOPICS = (
+    *CLAIMS,
+    _select_idea("raft", Idea.RAFT, unlocking.STEP),  # which brings the killed managers back
+    _select_idea("encryption", Idea.ENCRYPTION),
+    _select_idea("identity", Idea.IDENTITY),
+    _select_idea("least-privilege", Idea.LEAST_PRIVILEGE),
+    _select_idea("memory", Idea.MEMORY),
 )
 
 ENCRYPTION = Scenario(
@@ -250,15 +296,8 @@ RED_TO_RED = Scenario(
     tutorial="docs/tutorial/scenarios.md#mutual-tls",
     summary="two copies of red use mutual TLS while their certificates are renewed; blue is "
     "refused",
-    steps=(
-        setting.STEP,
-        red_to_red.GIVE,
-        red_to_red.TALK,
-        red_to_red.REFUSE,
-        red_to_red.RENEW,
-    ),
+    steps=(setting.STEP, red_to_red.STEP),
     managers=("m1",),
-    init_options=("--service-ttl", "20s"),
 )
 
 RAFTOS = Scenario(
@@ -292,6 +331,17 @@ SCENARIOS = (
     RED_TO_RED,
     RAFTOS,
 )
+
+
+def limit_to_topic(scenario: Scenario, name: str) -> Scenario:
+    """Return the tour with only the steps for the claim or idea `name`, or raise LabError."""
+    if scenario is not TOUR:
+        raise LabError("--only chooses steps of the tour; leave out --only or --scenario")
+    for topic in TOPICS:
+        if topic.name == name:
+            return replace(TOUR, topic=topic)
+    names = ", ".join(topic.name for topic in TOPICS)
+    raise LabError(f"there is no claim or idea {name!r}; there are {names}")
 
 
 def scenario_named(name: str) -> Scenario:

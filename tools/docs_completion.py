@@ -14,7 +14,7 @@ Sources: bash(1) "Programmable Completion", zshcompsys(1), fish's complete(1).
 import argparse
 from collections.abc import Iterator
 
-from strongroom.lab.scenarios import SCENARIOS
+from strongroom.lab.scenarios import SCENARIOS, TOPICS
 from strongroom.lab.tasks.registry import TASKS
 from tools.docs_commands import actions_of, agent_parsers, operator_parsers
 
@@ -24,6 +24,7 @@ FISH = "packaging/completion/strongroom.fish"
 
 _LAB_NAMES = {
     ("strongroom lab", "scenario"): [scenario.name for scenario in SCENARIOS],
+    ("strongroom lab", "only"): [topic.name for topic in TOPICS],
     ("strongroom lab task", "task"): [task.name for task in TASKS],
     ("strongroom lab shell", "service"): ["red", "blue", "twitter"],
 }

@@ -36,6 +36,12 @@ def call(identity: AgentIdentity, method: str, path: str, body: bytes = b"") -> 
     )
 
 
+def describe_error(body: bytes) -> str:
+    """Return the message and the code in the body of a manager's error response."""
+    error = json.loads(body)
+    return f"{error['message']} ({error['code']})"
+
+
 def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[int, str]:
     """Request a secret from a manager, using a stolen node identity.
 
@@ -46,7 +52,7 @@ def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[
     wanted = {"service": service, "secret": secret, "envelope_keys": offered}
     response = call(identity, "POST", "/v1/issue", json.dumps(wanted).encode())
     if response.status != OK:
-        return response.status, response.body.decode()
+        return response.status, describe_error(response.body)
     message = wire.decode_from_manager(response.body)
     assert isinstance(message, wire.Values)
     (sealed,) = staged(message, response.headers["strongroom-envelope"], ISSUE).values()
@@ -66,7 +72,8 @@ def main(words: list[str]) -> int:
                 status, result = ask_for_secret(identity, service, secret)
             case ["get", path]:
                 response = call(identity, "GET", path)
-                status, result = response.status, response.body.decode()
+                status = response.status
+                result = response.body.decode() if status == OK else describe_error(response.body)
             case _:
                 sys.exit(__doc__)
     except ClusterError as error:

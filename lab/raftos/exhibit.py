@@ -21,6 +21,7 @@ from strongroom.lab.raftos.etcd_cluster import etcd_cluster
 from strongroom.lab.raftos.etcd_votes import etcd_votes
 from strongroom.lab.raftos.raftos_cluster import raftos_cluster
 from strongroom.lab.raftos.votes import raftos_votes
+from strongroom.lab.terminal.narrator import describe_value
 
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
 _RESPONSE_TIMEOUT_S = 60.0
@@ -112,7 +113,9 @@ def table(observed: Mapping[str, Observed]) -> str:
     """Format a table with a row per observation and a column per Raft implementation."""
     first = next(iter(observed.values()))
     rows = [["", *observed]]
-    rows += [[row, *(str(results[row]) for results in observed.values())] for row in first]
+    rows += [
+        [row, *(describe_value(results[row]) for results in observed.values())] for row in first
+    ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -59,8 +59,6 @@ class Lab:
     processes: Processes
     managers: tuple[str, ...] = MANAGERS
     """The names of the managers; the first creates the cluster."""
-    init_options: tuple[str, ...] = ()
-    """Extra flags for `strongroom init`."""
     storage: Storage = field(default_factory=Storage)
     agent_program: tuple[str, ...] = ()
     """The command that starts a modified agent; empty to use the normal agent.
@@ -174,9 +172,13 @@ class Lab:
 
     def secret_path(self, service: Service) -> str:
         """Return the path at which a service's program reads its secret."""
+        return f"{self.secrets_directory(service)}/{service.target}"
+
+    def secrets_directory(self, service: Service) -> str:
+        """Return the directory in which a service's program finds its files."""
         if self.capabilities.means is Means.KERNEL:
-            return f"/run/secrets/{service.target}"
-        return str(self.mount_of(service) / service.target)
+            return "/run/secrets"
+        return str(self.mount_of(service))
 
     def mount_of(self, service: Service) -> Path:
         """Return the directory to which the agent writes the secret files of `service`."""
@@ -363,6 +365,8 @@ class Step:
 
     The checks of both parts are reported as one step.
     """
+    is_setup: bool = False
+    """Whether later steps need this one, so that it runs quietly if a trainer leaves it out."""
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
         """Return the step's introduction, adapted to the lab's capabilities and storage engine."""

@@ -68,9 +68,8 @@ def _rotate_badly(lab: Lab) -> None:
     bad, before = lab.value_file("twitter-credential.mistyped"), _read_api_statuses(lab)
     accepted = _count_accepted(lab)
     done = lab.shell.attempt("strongroom", "secret", "rotate", TWITTER.secret, str(bad))
-    lab.narrator.observe(
-        "the command reports the rollback (exit code 6)", seen=done.code, expected=6
-    )
+    check = "the command reports the rollback with the exit code"
+    lab.narrator.observe(check, seen=done.code, expected=6)
     released = _list_released_nodes(done)
     lab.narrator.observe("nodes that received the bad credential", seen=len(released), expected=1)
     good = lab.digest_of(lab.value_file("twitter-credential.2"))
@@ -87,7 +86,9 @@ def _rotate_badly(lab: Lab) -> None:
     came_back = canary == [_REFUSED, _ACCEPTED]
     lab.narrator.observe("twitter on the canary was refused briefly", seen=came_back)
     (noticed,) = new_lines.values()
-    lab.narrator.observe("what twitter on the other node noticed", seen=noticed, expected=[])
+    lab.narrator.observe(
+        "problems that twitter on the other node noticed", seen=noticed, expected=[]
+    )
 
 
 def _show_history(lab: Lab) -> None:
@@ -103,7 +104,7 @@ def _show_history(lab: Lab) -> None:
     good = str(lab.value_file("twitter-credential.4"))
     lab.shell.run(*lab.third_party("issue", str(lab.layout.third_party_socket), good))
     done = lab.shell.attempt("strongroom", "secret", "rotate", TWITTER.secret, good)
-    lab.narrator.observe("the next good credential rolls out normally", seen=done.code, expected=0)
+    lab.narrator.observe("the next good credential rolls out normally", seen=done.code == 0)
     lab.shell.run("strongroom", "service", "ps", TWITTER.name)
 
 

@@ -60,7 +60,7 @@ def _break_hook(lab: Lab) -> None:
     words = ("strongroom", "secret", "rotate", TWITTER.secret, "--generate", "--timeout", "1s")
     failing = lab.shell.attempt(*words)
     lab.narrator.observe(
-        "the command reports a timeout (exit code 4)", seen=failing.code, expected=4
+        "the command reports a timeout with the exit code", seen=failing.code, expected=4
     )
     lab.shell.run("strongroom", "secret", "ls")
     lab.narrator.look_at("the warning below the table.")
@@ -95,7 +95,7 @@ def _repair_hook(lab: Lab) -> None:
 
 
 def _observe_never_refused(lab: Lab) -> None:
-    lab.narrator.observe("twitter was never refused", seen=lab.usage()["refused"], expected=0)
+    lab.narrator.observe("twitter was never refused", seen=lab.usage()["refused"] == 0)
 
 
 def rotation(lab: Lab) -> dict[str, object]:

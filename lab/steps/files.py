@@ -35,7 +35,7 @@ def _show_shared_directory(lab: Lab) -> None:
 
 
 def _show_mount(lab: Lab) -> None:
-    place = lab.secret_path(RED).rpartition("/")[0]
+    place = lab.secrets_directory(RED)
     with lab.narrator.highlight():
         done = lab.shell.run(*lab.exec_words(RED, "findmnt", "-o", "FSTYPE,OPTIONS", place))
     kind, _, options = done.stdout.splitlines()[-1].partition(" ")

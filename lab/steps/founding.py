@@ -30,7 +30,7 @@ def _create_cluster(lab: Lab) -> None:
         line."""
     )
     first = str(lab.layout.admin_socket(lab.managers[0]))
-    options = ["--engine", lab.storage.engine, "--context", "lab", *lab.init_options]
+    options = ["--engine", lab.storage.engine, "--context", "lab"]
     key_file = ["--unlock-key-file", str(lab.layout.unlock_key)]
     lab.shell.run("strongroom", "init", "--admin-socket", first, *options, *key_file)
 
@@ -64,8 +64,10 @@ def _show_managers(lab: Lab) -> None:
     status = lab.status()
     ready = [manager["name"] for manager in status["managers"] if manager["state"] == "ready"]
     leaders = [manager["name"] for manager in status["managers"] if manager["leader"]]
-    lab.narrator.observe("managers are ready", seen=sorted(ready), expected=list(lab.managers))
-    lab.narrator.observe("leaders", seen=len(leaders), expected=1)
+    lab.narrator.observe(
+        "these managers are ready", seen=sorted(ready), expected=list(lab.managers)
+    )
+    lab.narrator.observe("exactly one manager is the leader", seen=len(leaders) == 1)
 
 
 def _join_agent(lab: Lab, node: str) -> None:
@@ -89,7 +91,7 @@ def _show_nodes(lab: Lab) -> None:
     lab.narrator.look_at(
         "MEMORY: how well the agent's tmpfs protects secrets, as the agent has verified."
     )
-    lab.narrator.observe("nodes are ready", seen=_ready_nodes(lab), expected=list(NODES))
+    lab.narrator.observe("these nodes are ready", seen=_ready_nodes(lab), expected=list(NODES))
 
 
 def _ready_nodes(lab: Lab) -> list[str]:
@@ -115,4 +117,5 @@ STEP = Step(
         ideas=(Idea.IDENTITY,),
         can_be_shown=lambda lab: len(lab.managers) > 1,
     ),
+    is_setup=True,
 )

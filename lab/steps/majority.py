@@ -8,6 +8,7 @@ from strongroom.lab.runtime.stage import RED, Idea, Lab, Question, Step, output_
 from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS
 from strongroom.lab.steps.failover import STILL_READS, kill_manager, show_red_reads
 from strongroom.lab.steps.placing import make_value
+from strongroom.lab.steps.red_to_red import check_calls_continue
 from strongroom.lab.terminal.shell import Done
 
 _IS_REFUSED = "without a majority, a rotation is refused"
@@ -30,6 +31,7 @@ def _run(lab: Lab) -> None:
     lab.wait_until(f"{last} has lost the majority", has_noticed, last)
     lab.narrator.observe(_IS_REFUSED, seen="no majority" in rotate_red(lab).stderr)
     show_red_reads(lab)
+    check_calls_continue(lab)
 
 
 def rotate_red(lab: Lab) -> Done:

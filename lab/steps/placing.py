@@ -80,7 +80,7 @@ def _create_secrets(lab: Lab) -> None:
     )
     listed = [secret["name"] for secret in lab.shell.ask("strongroom", "secret", "ls")]
     wanted = sorted(service.secret for service in SERVICES)
-    lab.narrator.observe("secrets are stored", seen=sorted(listed), expected=wanted)
+    lab.narrator.observe("these secrets are stored", seen=sorted(listed), expected=wanted)
 
 
 def make_value(lab: Lab, name: str) -> None:
@@ -131,4 +131,5 @@ STEP = Step(
         cannot leak what it never had.""",
         ideas=(Idea.LEAST_PRIVILEGE,),
     ),
+    is_setup=True,
 )

@@ -30,14 +30,16 @@ def _write(lab: Lab) -> None:
         return
     table = _run_check(lab, "together")
     (row,) = table.values()
-    check = "raftos: writes without a response, of five concurrent writes"
+    check = "raftos leaves some of five concurrent writes without a response"
     lab.narrator.observe(check, seen=int(row["raftos"]) < 5)
-    lab.narrator.observe("etcd acknowledges all five", seen=int(row["etcd"]), expected=5)
+    lab.narrator.observe("etcd acknowledges all five", seen=int(row["etcd"]) == 5)
     acknowledged, read = _run_check(lab, "large").values()
     lost = (acknowledged["raftos"], read["raftos"])
-    lab.narrator.observe("raftos: the large value", seen=lost, expected=("False", "False"))
+    check = "raftos neither acknowledges the large value nor stores it"
+    lab.narrator.observe(check, seen=lost == ("no", "no"))
     stored = (acknowledged["etcd"], read["etcd"])
-    lab.narrator.observe("etcd: the large value", seen=stored, expected=("True", "True"))
+    check = "etcd acknowledges the large value and stores it"
+    lab.narrator.observe(check, seen=stored == ("yes", "yes"))
 
 
 def _split(lab: Lab) -> None:
@@ -58,7 +60,7 @@ def judge_split(narrator: Narrator, table: Table) -> None:
     )
     narrator.observe("etcd: sides that acknowledge", seen=int(sides["etcd"]), expected=0)
     check = "control: etcd continues once the partition has healed"
-    narrator.observe(check, seen=after["etcd"] == "True")
+    narrator.observe(check, seen=after["etcd"] == "yes")
 
 
 def _vote(lab: Lab) -> None:
@@ -71,7 +73,7 @@ def judge_votes(narrator: Narrator, table: Table) -> None:
     """Verify that a restarted raftos node voted twice in one Raft term, and etcd only once."""
     before, after = table.values()
     check = "control: without a restart, both vote once in a term"
-    narrator.observe(check, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
+    narrator.observe(check, seen=before["raftos"] == before["etcd"] == "1")
     check = "raftos: candidates that got one node's vote after a restart"
     narrator.observe(check, seen=int(after["raftos"]), expected=2)
     check = "etcd: candidates that got one node's vote after a restart"

@@ -1,11 +1,15 @@
-"""The tour step that rotates the `twitter` service's credential without restarting any process."""
+"""The tour step that replaces the `twitter` service's credential without restarting any process.
+
+First the secret is rotated to a new version. Then `service update` swaps it for another secret.
+"""
 
 from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
-from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Question, Step
+from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Question, Step, output_of
 
 _NEVER_REFUSED = "twitter's own calls were never refused"
 _NOT_RESTARTED = "the same processes run on the nodes: same pids, same start times"
 _UNTOUCHED = (*NODES, *(service.name for service in SERVICES))
+_SWAPPED_IN = "new-credential"
 
 
 def _run(lab: Lab) -> None:
@@ -52,12 +56,42 @@ def _compare(lab: Lab, old: object, new: object) -> None:
     lab.wait_until(
         "twitter keeps calling", lambda: lab.usage()["accepted"][1] > accepted, "twitter"
     )
-    lab.shell.run(*lab.third_party("usage", str(lab.layout.third_party_socket)))
 
 
-def _show_undisturbed(lab: Lab, before: dict[str, str]) -> None:
+def _swap(lab: Lab) -> None:
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("a swap reaches a running service", lab.capabilities.why_no_delivery)
+        return
+    before, earlier_lines = _processes(lab), len(output_of(lab, TWITTER.name))
+    socket = str(lab.layout.third_party_socket)
+    old, new = lab.value_file("twitter-credential.2"), lab.value_file("twitter-credential.3")
+    lab.shell.run(*lab.third_party("issue", socket, str(new)))
+    swap = ["--secret-rm", TWITTER.secret]
+    swap += ["--secret-add", f"source={_SWAPPED_IN},target={TWITTER.target}"]
+    lab.shell.highlight_result("strongroom", "secret", "create", _SWAPPED_IN, str(new))
+    lab.shell.highlight_result("strongroom", "service", "update", TWITTER.name, *swap)
+    in_place = lab.digest_in_place(TWITTER) == lab.digest_of(new)
+    lab.narrator.observe("twitter's file holds the other secret", seen=in_place)
+    lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][2] > 0, "twitter")
+    lab.shell.run(*lab.third_party("revoke", socket, "2"))
+    lab.narrator.observe("the previous credential is revoked", seen=not lab.is_accepted(old))
+    accepted = lab.usage()["accepted"][2]
+    lab.wait_until(
+        "twitter keeps calling", lambda: lab.usage()["accepted"][2] > accepted, "twitter"
+    )
+    # Twitter prints a line when the API's response changes, and when its file is missing.
+    noticed = output_of(lab, TWITTER.name)[earlier_lines:]
+    is_unnoticed = lab.narrator.observe("problems that twitter noticed", seen=noticed, expected=[])
+    if _show_undisturbed(lab, before) and is_unnoticed:
+        with lab.narrator.highlight():
+            lab.narrator.say(
+                "Twitter uses it, without a restart or a failed call. Nobody touched a node."
+            )
+
+
+def _show_undisturbed(lab: Lab, before: dict[str, str]) -> bool:
     lab.shell.run("strongroom", "service", "ps", TWITTER.name)
-    lab.narrator.observe(
+    return lab.narrator.observe(
         _NOT_RESTARTED,
         seen=_processes(lab) == before and set(before) == set(_UNTOUCHED),
     )
@@ -71,6 +105,13 @@ def _processes(lab: Lab) -> dict[str, str]:
     }
 
 
+_SWAP = Step(
+    "or swap it",
+    "You can also store a credential as another secret, and swap it in under the same file name.",
+    _swap,
+    (*MANAGERS, *NODES, "twitter", "third-party"),
+    expected="Twitter uses the other secret, without a restart or a failed call.",
+)
 STEP = Step(
     "Rotate twitter's credential",
     """Twitter keeps calling the third party's API. You get a new credential there, store it with
@@ -85,4 +126,5 @@ STEP = Step(
         explanation="""The agent replaces the file in one step, and twitter opens it for each call.
         Only the revocation makes the old credential useless.""",
     ),
+    sequel=_SWAP,
 )

@@ -14,7 +14,7 @@ def _run(lab: Lab) -> None:
         lab.narrator.not_shown("services get their secrets", lab.capabilities.why_no_delivery)
         return
     lab.shell.run("strongroom", "service", "ls")
-    lab.narrator.observe("services run, each with its secret", seen=_running(lab), expected=3)
+    lab.narrator.observe("three services run, each with its secret", seen=_running(lab) == 3)
 
 
 def _running(lab: Lab) -> int:

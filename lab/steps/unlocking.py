@@ -7,12 +7,13 @@ from strongroom.lab.machine.layout import MANAGERS
 from strongroom.lab.runtime.stage import Idea, Lab, Question, Step
 from strongroom.lab.steps.failover import kill_manager
 from strongroom.lab.steps.majority import rotate_red
+from strongroom.lab.steps.red_to_red import check_calls_continue
 from strongroom.lab.terminal.shell import LabError
 
 
 def _run(lab: Lab) -> None:
-    if len(lab.managers) == 1:
-        kill_manager(lab, lab.managers[0])
+    if all(name in lab.processes for name in lab.managers):
+        kill_manager(lab, lab.managers[-1])
     names = missing(lab)
     start_locked(lab, names)
     with lab.narrator.highlight():
@@ -21,11 +22,12 @@ def _run(lab: Lab) -> None:
         with lab.narrator.highlight(when=name == names[0]):
             lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
     with lab.narrator.highlight():
-        lab.narrator.say(f"Unlocked: {' and '.join(names)}. The cluster accepts changes again:")
+        lab.narrator.say(f"Unlocked: {' and '.join(names)}. The cluster accepts changes:")
     done = rotate_red(lab)
     is_second = done.code == 0 and "version 2" in done.stdout
     lab.narrator.observe("a rotation makes version 2: none was stored meanwhile", seen=is_second)
     show_all_ready(lab)
+    check_calls_continue(lab)
 
 
 def missing(lab: Lab) -> list[str]:
@@ -76,10 +78,9 @@ def show_all_ready(lab: Lab) -> None:
 
 STEP = Step(
     "Restart the managers",
-    "Both killed managers start again, with everything that is on their disks.",
+    "A killed manager starts again, with everything that is on its disk.",
     _run,
     MANAGERS,
-    text_on_sqlite="The manager is killed, and starts again with everything that is on its disk.",
     question=Question(
         "When can a restarted manager serve secrets?",
         choices=("at once", "when you give it a key", "never"),

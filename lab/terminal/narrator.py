@@ -103,6 +103,17 @@ class Narrator:
         self.say(text)
 
     @contextmanager
+    def quiet_step(self, title: str) -> Iterator[None]:
+        """Record the block's checks as the step `title`, but print only one line and problems."""
+        self._line(f"{title} (in the background) ...")
+        before, self._step = self._step, title
+        try:
+            with self.briefly():
+                yield
+        finally:
+            self._step = before
+
+    @contextmanager
     def briefly(self) -> Iterator[None]:
         """Print only problems during the block, such as while a scenario is set up."""
         before, self._brief = self._brief, True
@@ -222,9 +233,12 @@ class Narrator:
     def observe(self, check: str, *, seen: object, expected: object = True) -> bool:
         """Record and return whether `seen` equals `expected`; `check` describes the check."""
         agrees = seen == expected
-        text = "" if expected is True else repr(seen)
-        if not agrees:
-            text = f"expected {expected!r}, observed {seen!r}"
+        if expected is True:
+            text = "" if agrees else "this did not hold"
+        elif agrees:
+            text = describe_value(seen)
+        else:
+            text = f"expected {describe_value(expected)}; observed {describe_value(seen)}"
         self._record(check, Verdict.OK if agrees else Verdict.DIFFERS, text)
         return agrees
 
@@ -325,6 +339,27 @@ class Narrator:
                 below = str(Path(word).relative_to(directory))
                 return f"${variable}" if below == "." else f"${variable}/{shlex.quote(below)}"
         return shlex.quote(word)
+
+
+def describe_value(value: object) -> str:
+    """Return an observed value in words, such as "m1, m2 and m3" for a list, or "none"."""
+    match value:
+        case bool():
+            return "yes" if value else "no"
+        case dict():
+            return describe_value(
+                [f"{key} is {describe_value(item)}" for key, item in value.items()]
+            )
+        case set():
+            return describe_value(sorted(value))
+        case None | "" | []:
+            return "none"
+        case [only]:
+            return describe_value(only)
+        case [*first, last]:
+            return f"{', '.join(map(describe_value, first))} and {describe_value(last)}"
+        case _:
+            return str(value)
 
 
 def _count_checks(checks: Sequence[str]) -> str:

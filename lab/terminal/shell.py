@@ -71,10 +71,16 @@ class Shell:
 
     def run(self, *words: str, stdin: Path | None = None) -> Done:
         """Run a command and print it with its output; raise LabError if it fails."""
-        done = self.attempt(*words, stdin=stdin)
-        if done.code:
-            raise LabError(f"`{' '.join(words[:3])}` failed with {done.code}: {done.said.strip()}")
-        return done
+        return _require_success(words, self.attempt(*words, stdin=stdin))
+
+    def highlight_result(self, *words: str) -> None:
+        """Like `run`, but highlight the command and its result, without its notes on stderr."""
+        with self._narrator.highlight():
+            self._narrator.command(words)
+            done = self._run_silently(words)
+            self._narrator.output(done.stdout)
+        self._narrator.output(done.stderr)
+        _require_success(words, done)
 
     def show(self, *words: str) -> None:
         """Run a command whose only purpose is to show something to the learner.
@@ -129,9 +135,7 @@ class Shell:
     def ask(self, *words: str) -> Any:  # noqa: ANN401  # JSON of some command
         """Run a command silently with `--format json`, and return the parsed output."""
         done = self._run_silently((*words, "--format", "json"))
-        if done.code:
-            raise LabError(f"`{' '.join(words[:3])}` failed with {done.code}: {done.said.strip()}")
-        return json.loads(done.stdout)
+        return json.loads(_require_success(words, done).stdout)
 
     def look(self, *words: str) -> Done:
         """Run a command silently, and return its exit code and output."""
@@ -166,6 +170,12 @@ class Shell:
             raise LabError(f"`{' '.join(words[:3])}` did not end in time") from None
         stdout = done.stdout.decode(errors="surrogateescape")
         return Done(done.returncode, stdout, done.stderr.decode())
+
+
+def _require_success(words: Sequence[str], done: Done) -> Done:
+    if done.code:
+        raise LabError(f"`{' '.join(words[:3])}` failed with {done.code}: {done.said.strip()}")
+    return done
 
 
 def environment_of(programs: Path, config: Path, context: str) -> dict[str, str]:

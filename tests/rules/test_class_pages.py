@@ -8,6 +8,7 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.lab.runtime.stage import SERVICES, Idea
+from strongroom.lab.scenarios import TOPICS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.documentation.pages import read_section
 from tests.harness.training.lessons import (
@@ -53,6 +54,19 @@ def test_class_handout_lists_the_same_ten_commands_as_the_cli_help_text(capsys, 
     page = re.sub(r"</?code>", "", read_handout_part("table", "commands"))
     assert len(listed) == 10
     assert re.findall(r"<td>(.*?)</td><td>(.*?)</td>", page) == listed
+
+
+def test_tutorial_and_help_list_the_topics_that_a_trainer_can_choose(capsys) -> None:
+    table = read_section(HOW_TO.parent, "tutorial/lab#choose-a-claim-or-an-idea")
+    numbers = {step: str(number) for number, step in enumerate(TOUR.steps, 1)}
+    assert re.findall(r"(?m)^\| `([\w-]+)` \|.*\| ([\d, ]+) \|$", table) == [
+        (topic.name, ", ".join(numbers[step] for step in topic.steps)) for topic in TOPICS
+    ]
+    with pytest.raises(SystemExit):
+        main(["lab", "--help"])
+    flag = capsys.readouterr().out.rpartition("--only TOPIC")[2].partition("--auto")[0]
+    listed = ",".join(re.findall(r"\((.*?)\)", "".join(flag.split())))
+    assert listed.split(",") == [topic.name for topic in TOPICS]
 
 
 def test_teaching_guide_has_solution_for_each_handout_question() -> None:

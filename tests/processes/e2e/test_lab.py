@@ -11,18 +11,20 @@ import socket
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from strongroom.lab.machine.installation import STARTED_BY
 from strongroom.lab.machine.layout import HOST, MARKER
 from strongroom.lab.machine.processes import identity_of
 from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.runtime.stage import SERVICES, Idea
-from strongroom.lab.scenarios import SCENARIOS, TOUR
+from strongroom.lab.scenarios import SCENARIOS, TOPICS, TOUR
 from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.documentation.pages import read_section
 from tests.harness.host.other_systems import without_noswap
@@ -52,12 +54,15 @@ EVIDENCE = (
     r"twitter-credential => node2: 200 .* red-password => node2: 403 ",
     r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+decoy.txt$",
     r"first (\w{8}) .*=> unlock key \1 .* root key \w{8} .* key 1 .* 3 secret .* does not open",
+    r"service update red --certificate .*=> .* on 2 of 2 nodes in",
+    r"--service blue .* call .*=> refused by red \(certificate \w{8}\)$",
     r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
+    r"secret create .* update twitter --secret-rm .* --secret-add .*=> .* on 1 of 1 node in",
     r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
     r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
     r"=> locked \$ strongroom unlock .* unlocked .* secret rotate .*=> version 2 on ",
 )
-"""One pattern per step of the tour, matched against its commands as `$ command => output`."""
+"""One pattern per screen of the tour, matched against its commands as `$ command => output`."""
 
 
 @pytest.fixture
@@ -91,6 +96,44 @@ def test_lab_fails_if_a_revoked_credential_still_works(place: LabSandbox) -> Non
     assert done.returncode == DIFFERS, done.stdout + done.stderr
     (differing,) = set(re.findall(r"^  DIFFERS   (.*)$", done.stdout, re.MULTILINE))
     assert "401" in differing
+
+
+@pytest.mark.needs_root
+def test_lab_fails_if_red_does_not_check_the_callers_name(place: LabSandbox) -> None:
+    careless = copy_lab_with_edit(
+        place.root, "apps/mutual_tls.py", "is_allowed = is_service(peer, who)", "is_allowed = True"
+    )
+    done = place.run("--only", "applications", "--engine", "sqlite", repository=careless)
+    assert done.returncode == DIFFERS, done.stdout + done.stderr
+    assert set(re.findall(r"^  DIFFERS   (.*):", done.stdout, re.MULTILINE)) == {
+        "red refuses blue's call",
+        "red saw a valid certificate with blue's name",
+    }
+    assert [screen.split()[1] for screen in split_steps(done.stdout)] == ["3", "4", "7", "7"]
+
+
+@pytest.mark.long
+@pytest.mark.needs_root
+@pytest.mark.parametrize("topic", TOPICS, ids=lambda topic: topic.name)
+def test_each_claim_and_idea_can_be_shown_alone(place: LabSandbox, topic) -> None:
+    done = place.run("--only", topic.name)
+    assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
+    shown = {int(screen.split()[1]) for screen in split_steps(done.stdout)}
+    assert shown == {TOUR.steps.index(step) + 1 for step in topic.steps}
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (["--only", "nonsense"], "no claim or idea 'nonsense'; there are distribution,"),
+        (["--only", "raft", *SHORT], "--only chooses steps of the tour"),
+    ],
+)
+def test_lab_refuses_a_topic_that_it_cannot_show(place: LabSandbox, words, text: str) -> None:
+    done = run_to_completion(place.command(*words))
+    assert done.returncode == UNUSABLE
+    assert text in done.stderr
+    assert not place.layout.state.exists()
 
 
 @pytest.mark.needs_root
@@ -195,9 +238,13 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert fetch_page_status(seen) == 200
         printed = [follow_tutorial(place, command) for command, _output in list_tutorial_commands()]
-        _, _, _, neighbour, _, disks, _, rotation, *_ = split_steps(seen)
+        _, _, _, neighbour, _, disks, _, calls, _, rotation, *_ = split_steps(seen)
         for command, output in [*list_commands(neighbour), *list_commands(disks)[1:]]:
             assert follow_tutorial(place, command).split() == output.split()
+        expiries = [
+            x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
+            for file in place.layout.runtime.glob("node?/secrets/*/tls.crt")
+        ]
         private = place.layout.private
         files = [file for service in SERVICES for file in private.glob(f"{service.secret}*")]
         files += [place.layout.unlock_key, *private.glob("*.token")]
@@ -210,6 +257,9 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
         assert re.search(evidence, join_lines(" ".join(shown))), screen
         assert re.search(r"^  OK +\d+ checks( and \d+ controls?)? held$", screen, re.MULTILINE)
     assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
+    assert re.search(r"calls, [1-9]\d* were answered and 0 failed", join_lines(calls))
+    assert len(re.findall(r"certificate (\w{8}) replaced (?!\1)\w{8}", calls)) == 2
+    assert min(expiries) > datetime.now(UTC) + timedelta(hours=12), "a trainer may pause"
     first_task = f"strongroom lab task leaked-password {place.flags}`"
     assert first_task in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
@@ -220,7 +270,7 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
         "Your guess",
         "Answer",
     ] * len(TOUR.steps)
-    assert "Right guesses: 5 of 10." in seen
+    assert "Right guesses: 6 of 11." in seen
     assert list_named_ideas(seen) == set(Idea)
     assert "DIFFERS" not in seen
     assert "NOT SHOWN" not in seen
@@ -389,7 +439,7 @@ def test_lab_exit_code_reflects_the_worst_result_among_its_checks(
         else:
             narrator.observe("a number", seen=seen, expected=1)
     assert narrator.exit_code == code
-    assert ("expected 1, observed 2" in out.getvalue()) is (2 in claims)
+    assert ("expected 1; observed 2" in out.getvalue()) is (2 in claims)
 
 
 @pytest.mark.parametrize("before", [b"", b"x", b"xy", b"xyz"])

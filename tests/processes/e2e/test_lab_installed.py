@@ -53,7 +53,9 @@ def test_lab_tour_without_root_falls_back_to_sqlite_if_etcd_is_too_old(account: 
         "a mount of its own, with protecting options",
         "files under uids of their own",
         "isolation between blue and red",
+        "blue cannot read red's private key",
     }
+    assert re.search(r"were answered and 0 failed.* refused by red .* keys are not isolated", text)
     assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", text)
     assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", text)
     assert "To see everything, run `" in text.partition("Stopping all processes")[2]
@@ -68,7 +70,7 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     with account.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
-    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [6, 6, 4]
+    assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [7, 7, 4]
     assert list_named_ideas(seen) == set(Idea)
     introduction = " ".join(seen.partition("\n── ")[0].split())
     assert "To see isolation too, run `sudo " in introduction

@@ -59,7 +59,27 @@ def test_condensed_lab_output_shows_the_details_of_a_step_only_if_a_check_fails(
         narrator.observe("ready", seen=["m1", "m2"], expected=["m1", "m2"])
         assert out.getvalue() == "$ ls $LAB/'a b' /run/label\n"
         narrator.observe("a check", seen=False)
-    assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a check" in out.getvalue()
+    assert "a detail\n  OK        ready: m1 and m2\n  DIFFERS   a check" in out.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("seen", "expected", "text"),
+    [
+        ([], [], "none"),
+        (["m1"], ["m1"], "m1"),
+        ({2, 1, 3}, {1, 2, 3}, "1, 2 and 3"),
+        ("locked", "locked", "locked"),
+        (0, 0, "0"),
+        ({"node1": "secure"}, {"node1": "secure"}, "node1 is secure"),
+        ([True, False], [True, True], "expected yes and yes; observed yes and no"),
+        (["red"], [], "expected none; observed red"),
+        (False, True, "this did not hold"),
+    ],
+)
+def test_check_shows_what_it_observed_in_words(seen, expected, text: str) -> None:
+    out = io.StringIO()
+    Narrator(out).observe("a check", seen=seen, expected=expected)
+    assert out.getvalue().endswith(f" a check: {text}\n")
 
 
 def test_condensed_lab_output_summarises_passed_checks_on_one_line() -> None:
