@@ -2,9 +2,10 @@
 
 Each call connects to the first server that responds, using the caller's TLS context. A manager is
 recognised by the SPIFFE id in its certificate, not by its host name. The client sends one request,
-and reads the response within size and time limits. The client never retries a request that may have
-arrived. That is left to the caller, which must reuse the request id. Every command loads this
-module, so it avoids slow imports such as `http.client` and `logging`.
+reads the response within size and time limits, and closes the connection, unless the caller passes
+an `IdleConnection` for its next request. The client never retries a request that may have arrived.
+That is left to the caller, which must reuse the request id. Every command loads this module, so it
+avoids slow imports such as `http.client` and `logging`.
 
 Responses are parsed by llhttp, through httptools. That parser is strict: it rejects folded headers,
 line endings other than CRLF, and messages with both Content-Length and Transfer-Encoding. Error
@@ -12,10 +13,11 @@ messages never contain received data, which may be a secret. Source: RFC 9112; h
 """
 
 import re
+import select
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
@@ -75,6 +77,47 @@ class Deadline:
         if left_s <= 0:
             raise TimeoutError("the time limit has passed")
         return left_s
+
+
+class IdleConnection:
+    """Holds a connection between two requests. Its owner must call `close` after the last one."""
+
+    def __init__(self) -> None:
+        self._socket: socket.socket | None = None
+        self._opened_with: tuple[str, ssl.SSLContext | None] | None = None
+
+    def hold(
+        self, connection: socket.socket, endpoint: str, context: ssl.SSLContext | None
+    ) -> None:
+        """Take over `connection`, whose last response has been read to its end."""
+        self.close()
+        self._socket, self._opened_with = connection, (endpoint, context)
+
+    def take(
+        self, endpoints: Sequence[str], context: ssl.SSLContext | None
+    ) -> tuple[socket.socket, str] | None:
+        """Hand back the connection and its endpoint, or return None if a new one is needed.
+
+        After a failover, the first of `endpoints` is another server. After a renewal, `context` has
+        another certificate.
+        """
+        connection = self._socket
+        if connection is None:
+            return None
+        poll = select.poll()
+        poll.register(connection, select.POLLIN)
+        # Between two requests, a server sends nothing but the end of the connection.
+        if not endpoints or self._opened_with != (endpoints[0], context) or poll.poll(0):
+            self.close()
+            return None
+        self._socket = None
+        return connection, endpoints[0]
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
 
 
 def connect_any(
@@ -183,13 +226,19 @@ class BrokenResponse(Exception):  # noqa: N818  # callers turn it into a Cluster
 
 
 def request_bytes(
-    method: str, target: str, headers: Sequence[tuple[str, str]], body: bytes | None
+    method: str,
+    target: str,
+    headers: Sequence[tuple[str, str]],
+    body: bytes | None,
+    *,
+    keep_alive: bool = False,
 ) -> bytes:
-    """Serialise an HTTP/1.1 request, adding `Connection: close` and `Content-Length`.
+    """Serialise an HTTP/1.1 request, adding `Connection` and `Content-Length`.
 
     Raises InvalidRequest for a path or header that could inject other headers.
     """
-    headers = [*headers, ("connection", "close"), ("content-length", str(len(body or b"")))]
+    connection = "keep-alive" if keep_alive else "close"
+    headers = [*headers, ("connection", connection), ("content-length", str(len(body or b"")))]
     if _TARGET.fullmatch(target) is None or not all(
         _NAME.fullmatch(name) and _VALUE.fullmatch(value) for name, value in headers
     ):
@@ -207,6 +256,8 @@ class ResponseParser:
         self.headers: dict[str, str] = {}
         """The response's headers, by lower-case name."""
         self.done = False
+        self.keeps_alive = False
+        """Whether the response's headers allow another request on its connection."""
         self._has_no_body = method == "HEAD"
         self._content: list[bytes] = []
         self._idle = 0
@@ -247,6 +298,7 @@ class ResponseParser:
             self.headers = {}
             return
         self.status = status
+        self.keeps_alive = self._parser.should_keep_alive()
         self.done = self._has_no_body
         self._idle = 0
 
@@ -336,6 +388,7 @@ def request(
     timeout_s: float = 30.0,
     monotonic_s: Callable[[], float] | None = None,
     on_connect: Callable[[str], None] | None = None,
+    idle: IdleConnection | None = None,
 ) -> Response:
     """Send an HTTP request and return the complete response.
 
@@ -352,6 +405,7 @@ def request(
         timeout_s=timeout_s,
         monotonic_s=monotonic_s,
         on_connect=on_connect,
+        idle=idle,
     ) as response:
         return Response(response.status, response.headers, response.read())
 
@@ -369,12 +423,13 @@ def stream_lines(
     timeout_s: float = 30.0,
     monotonic_s: Callable[[], float] | None = None,
     on_connect: Callable[[str], None] | None = None,
+    idle: IdleConnection | None = None,
 ) -> Iterator[LineStream]:
     """Return a context manager that sends an HTTP request and yields the streamed response.
 
     An endpoint of the form `host:port` needs the TLS `context`. The form `unix:/path` is for the
     admin socket, which has no TLS. `on_connect` is called with the `host:port` that gets the
-    request.
+    request. `idle` supplies the previous request's connection, and receives this one's.
 
     With `trust_domain`, the server must be a manager of that cluster. Without it, only `context`
     checks the server, so you must verify the response in another way.
@@ -390,12 +445,16 @@ def stream_lines(
     - OutcomeUnknown: the connection is lost during a request other than GET or HEAD.
     """
     wait = Deadline(timeout_s, monotonic_s)
-    connection, host = connect_any(endpoints, context, trust_domain, wait)
+    reused = idle.take(endpoints, context) if idle is not None else None
+    connection, host = reused or connect_any(endpoints, context, trust_domain, wait)
     while True:
-        with connection:
+        with ExitStack() as at_end:
+            at_end.callback(connection.close)
             if on_connect is not None:
                 on_connect(host)
-            exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
+            exchange = _Exchange(
+                connection, wait, safe=method in _SAFE_METHODS, keep_alive=idle is not None
+            )
             try:
                 exchange.send(method, path, [*{"host": host, **(headers or {})}.items()], body)
                 status, response_headers = exchange.read_head()
@@ -406,6 +465,9 @@ def stream_lines(
                     raise
             else:
                 yield LineStream(status, response_headers, exchange.chunks())
+                if idle is not None and exchange.allows_next_request:
+                    idle.hold(connection, host, context)
+                    at_end.pop_all()
                 return
         # A manager with a wrong clock refuses a certificate that the others accept.
         endpoints = [other for other in endpoints if other != host]
@@ -460,10 +522,13 @@ def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
 class _Exchange:
     """Sends one HTTP request over an open connection and reads the response."""
 
-    def __init__(self, connection: socket.socket, wait: Deadline, *, safe: bool) -> None:
+    def __init__(
+        self, connection: socket.socket, wait: Deadline, *, safe: bool, keep_alive: bool = False
+    ) -> None:
         self._socket = connection
         self._wait = wait
         self._safe = safe
+        self._keep_alive = keep_alive
         self._has_responded = False
         self._ended = False
         self._parser = ResponseParser("")
@@ -474,11 +539,16 @@ class _Exchange:
         """Whether the server closed the connection without sending a response or a TLS alert."""
         return self._ended and not self._has_responded
 
+    @property
+    def allows_next_request(self) -> bool:
+        """Whether the whole response has been read, and the server leaves the connection open."""
+        return self._parser.done and self._parser.keeps_alive
+
     def send(
         self, method: str, path: str, headers: list[tuple[str, str]], body: bytes | None
     ) -> None:
         """Send the complete request."""
-        content = request_bytes(method, path, headers, body)
+        content = request_bytes(method, path, headers, body, keep_alive=self._keep_alive)
         self._parser = ResponseParser(method)
         try:
             self._socket.settimeout(self._wait.left_s())

@@ -110,7 +110,7 @@ def _decide(args: Namespace) -> int:
             if not admits and right_id.partition("/")[0] in {"unlock-key", "recovery-key"}:
                 discarded_keys.append(right_id)
 
-    exit_code = for_each(args.ids, decide_matching)
+    exit_code = for_each(connection, args.ids, decide_matching)
     if discarded_keys:
         report_new_root_key(args, connection)
     return exit_code

@@ -90,7 +90,7 @@ def _admit(args: Namespace) -> int:
         response = connection.send(api.admit_node(name, wait=round(wait_s, 1)))
         admitted.append((name, response, before))
 
-    code = for_each(args.names, admit)
+    code = for_each(connection, args.names, admit)
     end_s = connection.clock.monotonic_s() + CALL_WAIT_S
     for name, response, before in admitted:
         with waiting_for(f"node {name} to connect"):

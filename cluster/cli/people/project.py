@@ -131,4 +131,4 @@ def _remove(args: Namespace) -> int:
         removed = connection.send(api.remove_project(name))
         print_result(args, removed, f"project {name} removed", name=removed.get("name"))
 
-    return for_each(args.names, remove)
+    return for_each(connection, args.names, remove)

@@ -272,4 +272,4 @@ def _remove(args: Namespace) -> int:
                 "`strongroom image policies`"
             )
 
-    return for_each(args.names, remove)
+    return for_each(connection, args.names, remove)

@@ -119,7 +119,9 @@ def _inspect(args: Namespace) -> int:
     if not (args.content or args.pretty):
         return inspecting.inspect_each(args, args.names, api.inspect_config)
     connection = connect(args)
-    return bulk.for_each(args.names, lambda name: _print_content(args, connection, name))
+    return bulk.for_each(
+        connection, args.names, lambda name: _print_content(args, connection, name)
+    )
 
 
 def _print_content(args: Namespace, connection: Connection, name: str) -> None:

@@ -243,7 +243,7 @@ def _remove(args: Namespace) -> int:
             changes.print_undo(args, ("service", "create", name, *flags))
         warn_of_retained_files(connection, name)
 
-    return for_each(args.names, remove)
+    return for_each(connection, args.names, remove)
 
 
 def _describe_old_pins(connection: Connection, service: api.Service) -> Iterator[str]:

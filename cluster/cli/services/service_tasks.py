@@ -70,7 +70,9 @@ def show_tasks(args: Namespace) -> int:
     connection = connect(args)
     found: list[tuple[str, api.TaskList]] = []
     code = for_each(
-        args.names, lambda name: found.append((name, connection.send(api.list_tasks(name))))
+        connection,
+        args.names,
+        lambda name: found.append((name, connection.send(api.list_tasks(name)))),
     )
     has_several = len(args.names) > 1
     if args.quiet:

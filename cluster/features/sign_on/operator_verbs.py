@@ -81,7 +81,7 @@ def _admit(args: Namespace) -> int:
         outcome = f"passes to {whom}" if whom else "may sign on again"
         print_result(args, response, f"operator {name} {outcome}", name=response.get("name"))
 
-    return for_each(args.names, admit)
+    return for_each(connection, args.names, admit)
 
 
 def _login(args: Namespace) -> None:

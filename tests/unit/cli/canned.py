@@ -37,6 +37,7 @@ class Canned:
 
     endpoint: str = ""
     requests: list[ReceivedRequest] = field(default_factory=list)
+    connections: int = 0
     revision: str = ""
     managers: str = ""
     asks_to_renew: bool = False
@@ -77,6 +78,11 @@ class Canned:
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    wbufsize = -1  # a head that is sent alone delays the body until it is acknowledged
+
+    def setup(self) -> None:
+        super().setup()
+        self.server.canned.connections += 1  # type: ignore[attr-defined]  # as below
 
     def _handle(self) -> None:
         canned: Canned = self.server.canned  # type: ignore[attr-defined]  # set by `_serve_in_thread`
@@ -84,8 +90,8 @@ class _Handler(BaseHTTPRequestHandler):
         headers = {key.lower(): value for key, value in self.headers.items()}
         body = self.rfile.read(size)
         status, content = canned.respond(ReceivedRequest(self.command, self.path, headers, body))
-        self.close_connection = True
         if content is None:
+            self.close_connection = True
             return
         encoded = content if isinstance(content, bytes) else json.dumps(content).encode()
         self.send_response(status)
