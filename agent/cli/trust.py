@@ -19,6 +19,7 @@ from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, prin
 from strongroom.cluster.protocol.addresses import join_address
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.parsing import flag, path_flag
+from strongroom.cluster.protocol.printable import preload_error_layout
 
 if TYPE_CHECKING:
     from strongroom.agent.membership.identity import DataDirectory
@@ -100,6 +101,7 @@ def _act_as_owner(directory: Path) -> None:
     The agent's user must own the key and certificate files that are written there.
     """
     if os.geteuid() == 0 and directory.exists() and (found := directory.stat()).st_uid:
+        preload_error_layout()
         os.setegid(found.st_gid)
         os.seteuid(found.st_uid)
 

@@ -84,6 +84,7 @@ MODULES = (
     "cluster/protocol/dev_paths.py",
     "cluster/protocol/dumps.py",
     "cluster/protocol/errors.py",
+    "cluster/protocol/idle_formatter.py",
     "cluster/protocol/ids.py",
     "cluster/protocol/lifetimes.py",
     "cluster/protocol/parsing.py",
@@ -91,6 +92,7 @@ MODULES = (
     "cluster/protocol/printable.py",
     "cluster/protocol/service_ids.py",
     "cluster/protocol/suggestions.py",
+    "cluster/protocol/wrapping.py",
     *ZIPAPP_MODULES,
 )
 

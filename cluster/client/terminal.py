@@ -11,15 +11,14 @@ import sys
 import unicodedata
 from collections.abc import Sequence
 from enum import StrEnum
+from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 from strongroom.cluster.client.cluster_flag import add_flag
 from strongroom.cluster.client.output import clear_progress
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.printable import printable, terminal_width
-
-_WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
-"""Matches a word for wrapping. A command in backticks is one word, so that it stays whole."""
+from strongroom.cluster.protocol.printable import printable
+from strongroom.cluster.protocol.wrapping import WORD, break_into_rows
 
 
 class Tone(StrEnum):
@@ -57,11 +56,6 @@ def tone_of(state: str) -> Tone:
     ):  # such as "restart failed"
         return Tone.BAD
     return _TONES.get(re.split("[ ,:_]", state, maxsplit=1)[0], Tone.PLAIN)
-
-
-def screen_width() -> int:
-    """Return the width of the terminal on standard output, in columns."""
-    return terminal_width(sys.stdout)
 
 
 def text_width(text: str) -> int:
@@ -106,22 +100,20 @@ def write_wrapped(*parts: str | Span, first: str | Span = "", indent: str | None
     `first` is the prefix of the first line. `indent` is the prefix of later lines, and defaults to
     spaces as wide as `first`. Words, and commands in backticks, are never split across lines.
     """
-    used = text_width(_as_span(first).text)
-    indent = " " * used if indent is None else indent
-    width = screen_width()
-    line, gap = [_as_span(first)], ""
-    for text, tone in map(_as_span, parts):
-        for word in _WORD.findall(add_flag(text)):
-            if gap and used + text_width(gap + word) > width:
-                write_line(*line)
-                line, used, gap = [Span(indent)], len(indent), ""
-            if line[-1].tone == tone:
-                line[-1] = Span(line[-1].text + gap + word, tone)
-            else:
-                line += [Span(gap), Span(word, tone)]
-            used += text_width(gap + word)
-            gap = " "
-    write_line(*line)
+    first_width = text_width(_as_span(first).text)
+    indent = " " * first_width if indent is None else indent
+    words = [
+        Span(word, tone)
+        for text, tone in map(_as_span, parts)
+        for word in WORD.findall(printable(add_flag(text)))
+    ]
+    rows = break_into_rows([word.text for word in words], first_width, len(indent))
+    remaining = iter(words)
+    for number, row in enumerate(rows or [[]]):
+        line = [indent if number else first]
+        for tone, run in groupby(islice(remaining, len(row)), key=lambda word: word.tone):
+            line += [Span(" ".join(word.text for word in run), tone), " "]
+        write_line(*line)
 
 
 def _as_span(part: str | Span) -> Span:

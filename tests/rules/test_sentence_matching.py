@@ -46,6 +46,7 @@ ALLOWED = {
         "cluster/features/ui/commands.py",
         "cluster/protocol/errors.py",
         "cluster/protocol/printable.py",
+        "cluster/protocol/wrapping.py",
     },
 }
 

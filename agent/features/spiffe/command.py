@@ -127,11 +127,11 @@ def _describe(arguments: argparse.Namespace) -> dict[str, object]:
 def _serve(place: _Place) -> int:
     import asyncio
 
-    # What reports an error is read now: the service's user may not read where it is installed.
-    import strongroom.cluster.protocol.printable  # noqa: F401
     from strongroom.agent.host.hardening import harden_process
     from strongroom.cluster.protocol.errors import ClusterError
+    from strongroom.cluster.protocol.printable import preload_error_layout
 
+    preload_error_layout()  # the service's user may not read where it is installed
     log_to_stderr()
     harden_process()
     try:

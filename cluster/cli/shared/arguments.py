@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn, cast
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import ExitCode, complain, person_reads_errors, warn
+from strongroom.cluster.protocol.idle_formatter import IDLE_FORMATTER
 
 DEFAULT_TIMEOUT_S = 30.0
 
@@ -23,23 +24,6 @@ _NAMED: Final = 10
 # Compiled on use, because most commands parse no number.
 _NUMBER: Final = r"[0-9]{1,10}"
 _ID: Final = r"-?[0-9]{1,18}"
-
-
-class _IdleFormatter:
-    """A help formatter that does nothing, used until help is actually printed.
-
-    Argparse creates a formatter to check each flag that is added. A real formatter is slow: it
-    queries the terminal's size, and imports 20 modules for colour support.
-    """
-
-    def __init__(self, prog: str) -> None:
-        self.prog = prog
-
-    def __getattr__(self, _name: str) -> Callable[..., str]:
-        return lambda *_words, **_how: ""
-
-
-IDLE_FORMATTER: Final = cast("type[argparse.HelpFormatter]", _IdleFormatter)
 
 
 class Parser(argparse.ArgumentParser):

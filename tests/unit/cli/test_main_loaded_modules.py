@@ -103,7 +103,7 @@ def test_agent_exec_command_imports_no_archive_or_date_library() -> None:
     words = ("exec", "--service=web", "--run-dir=/nothing", "--timeout=0s", "true")
     found = list_loaded("agent", *words)
     assert "strongroom.agent.cli.exec" in found
-    assert {"shutil", "datetime"}.isdisjoint(found)
+    assert {"shutil", "datetime", "socket", "_colorize"}.isdisjoint(found)
 
 
 def test_import_counter_detects_that_running_a_manager_imports_many_modules() -> None:

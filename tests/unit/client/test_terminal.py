@@ -31,6 +31,16 @@ def test_wrapping_never_splits_a_quoted_command():
     ]
 
 
+def test_each_part_keeps_its_colour_across_wrapped_lines():
+    with capture_screen(12) as screen:
+        write_wrapped("it is", Span("down since `a b`", Tone.BAD), "now")
+    assert screen.getvalue().splitlines() == [
+        "it is \x1b[31mdown\x1b[0m",
+        "\x1b[31msince `a b`\x1b[0m",
+        "now",
+    ]
+
+
 @pytest.mark.parametrize(
     ("width", "text"),
     [

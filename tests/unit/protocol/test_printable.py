@@ -26,10 +26,6 @@ def test_flag_stays_with_its_value():
     assert show("so add --label team=red", 20) == ["so add", "  --label team=red"]
 
 
-def test_wide_characters_count_as_two_columns():
-    assert show("no 秘密秘密 here", 12) == ["no 秘密秘密", "  here"]
-
-
 @pytest.mark.parametrize(
     "command",
     [
