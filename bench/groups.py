@@ -81,7 +81,9 @@ def _enrol_admin(testbed: Testbed) -> CommandLine:
 
 def _measure_costs(testbed: Testbed, shell: CommandLine, count: int) -> Iterator[Cost]:
     def rotate() -> None:
-        command = shell.start("secret", "rotate", SECRET, str(value), "--parallelism", str(GROUP))
+        command = shell.start(
+            "secret", "rotate", SECRET, str(value), "--update-parallelism", str(GROUP)
+        )
         try:
             assert command.wait(TIMEOUT_S + count / 10) == 0, command.text()[-500:]
         finally:

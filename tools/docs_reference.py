@@ -22,6 +22,7 @@ from tools.docs_commands import (
     usage,
 )
 from tools.docs_examples import load_examples
+from tools.other_spellings import SPELLINGS
 
 DIRECTORY = "docs/reference/cli"
 _ROOT = Path(__file__).resolve().parent.parent
@@ -55,6 +56,11 @@ a pipe gets no such placeholder, because a script may run it.
 
 The commands that connect through a context share these flags, which may also come before the
 command's name:"""
+_OTHER_SPELLINGS = """\
+## Other spellings
+
+Help and the guide use one spelling for each thing. For example, `--NAME-rm` removes a setting,
+`--no-NAME` turns a switch off, and `--yes` confirms. These others work too:"""
 _EXEC_CODES = """\
 `strongroom-agent exec` ends with its program's own code, with 128 and the number of the
 signal that ended it, with 125 to 127 if the program could not be started, or with 75 if
@@ -156,6 +162,7 @@ def _index_page(groups: dict[str, Group]) -> str:
     blocks = ["# Commands", _GENERATED, _INTRODUCTION, _list_arguments(_common_flags())]
     for title, lines in sections.items():
         blocks += [f"## {title}", "\n".join(lines)]
+    blocks += [_OTHER_SPELLINGS, "\n".join(_spellings())]
     blocks += ["## Exit codes", "\n".join(_codes()), _EXEC_CODES, _SIGNALS_AND_OUTPUT]
     return "\n\n".join(blocks) + "\n"
 
@@ -261,6 +268,11 @@ def _link(place: str) -> str:
     """Return a link from a group's page to a place such as `docs/how-to/backup.md#restore`."""
     title = (_ROOT / place.partition("#")[0]).read_text().partition("\n")[0].removeprefix("# ")
     return f"[{title}](../../{place.removeprefix('docs/')})"
+
+
+def _spellings() -> list[str]:
+    rows = [f"| `{other}` | `{usual}` |" for usual, other in SPELLINGS]
+    return ["| this | does the same as |", "|---|---|", *rows]
 
 
 def _codes() -> list[str]:

@@ -101,7 +101,7 @@ def of_suspended_schedule(secret: secrets.Secret) -> Iterator[str]:
     if schedule and schedule["every_s"] and not schedule["next_at"]:
         yield (
             f"the schedule of key {secret['name']} is suspended; remove it with `strongroom secret "
-            f"update {secret['name']} --no-rotate-every`"
+            f"update {secret['name']} --rotate-every-rm`"
         )
 
 
@@ -112,7 +112,7 @@ def of_scheduled_password(response: ScheduleChanged) -> Iterator[str]:
         yield (
             f"a database or account reads {name} only once, so logins may fail after its schedule "
             f"has replaced the value; to stop that, run `strongroom secret update {name} "
-            "--no-rotate-every --no-hook`"
+            "--rotate-every-rm --hook-rm`"
         )
 
 

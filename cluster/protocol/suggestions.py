@@ -58,7 +58,7 @@ _SAME: Final = {
     "undrain": ("activate",),
     "unpause": ("resume",),
     "--json": ("--format",),
-    "--no-healthcheck": ("--health-none",),
+    "--no-healthcheck": ("--health-rm",),
     "--no-wait": ("--detach",),
     "--output": ("--format",),
     "--uninstall": ("--remove",),

@@ -317,7 +317,7 @@ def admit_nodes(cluster: Cluster) -> None:
                     say("check `strongroom backup lost`, then admit it:")
                     say(f"  {cluster.compose} exec operator strongroom node admit {node}")
                 continue
-            cluster.change("strongroom", "node", "rm", "--force", node)
+            cluster.change("strongroom", "node", "rm", "--yes", node)
             say(f"{node} of the backup is removed; the agent here takes its place")
         if not before or before.get("waits_for_admission"):
             write_join_token(cluster, node)

@@ -105,7 +105,7 @@ def unlock_managers() -> dict[str, str]:
 
 def unlock(manager: str) -> None:
     """Unlock `manager` with the unlock key that the demo saved on disk."""
-    socket, key = ("--admin-socket", admin_socket(manager)), ("--key-file", str(SAVED_KEY))
+    socket, key = ("--admin-socket", admin_socket(manager)), ("--unlock-key-file", str(SAVED_KEY))
     try:
         LAB.change("strongroom", "unlock", "--detach", *socket, *key)
     except BootstrapError:

@@ -137,7 +137,7 @@ def _revoke_access(lab: Lab) -> None:
     file = str(lab.value_file("lent"))
     lab.shell.run("strongroom", "secret", "create", "lent", file, *_labelled("red"))
     _create_service(lab, "red", "web", "--secret", "lent")
-    give = ("strongroom", "secret", "label", "lent", "--add", "team=blue")
+    give = ("strongroom", "secret", "label", "lent", "--label-add", "team=blue")
     refused = lab.shell.attempt(*give)
     lab.narrator.observe(
         "the label change is refused, and names the service that uses the secret",

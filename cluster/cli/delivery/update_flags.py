@@ -10,7 +10,14 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
 from typing import Final
 
-from strongroom.cluster.cli.shared.arguments import Parser, count, duration, not_empty, positive
+from strongroom.cluster.cli.shared.arguments import (
+    Parser,
+    count,
+    duration,
+    hide_spellings,
+    not_empty,
+    positive,
+)
 from strongroom.cluster.protocol.api.rollouts import UpdatePolicy
 from strongroom.cluster.protocol.api.service_specs import Health, HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -30,30 +37,28 @@ _POLICY: Final = {
 }
 
 
-def add_policy_flags(parser: Parser, prefix: str = "") -> None:
-    """Add the flags that control how a change is rolled out, such as `--canary`.
+def add_policy_flags(parser: Parser, *, for_rotation: bool = False) -> None:
+    """Add the flags that control how a change is rolled out, such as `--update-canary`.
 
-    `prefix` goes before each flag's name: "update-" gives `--update-canary`. Flags with a prefix
-    set a service's policy, and those without one override it for one rotation.
+    They set a service's policy. With `for_rotation`, they override it for one rotation, and also
+    have a spelling without `update-`.
     """
-    suffix = (
-        " (default for a new service: {})" if prefix else " (default: the services' update policy)"
-    )
+    suffix = " (default for a new service: {})"
+    if for_rotation:
+        suffix = " (default: the services' update policy)"
+
+    def add(name: str, other: str, help_text: str, default: str, **how: object) -> None:
+        flags = [f"--update-{name}", *([f"--{other}"] if for_rotation else [])]
+        parser.add_argument(*flags, help=help_text + suffix.format(default), **how)
+
     for name, (read, metavar, help_text, default) in _POLICY.items():
-        parser.add_argument(
-            f"--{prefix}{name}", type=read, metavar=metavar, help=help_text + suffix.format(default)
-        )
-    action = "failure-action" if prefix else "on-failure"
-    parser.add_argument(
-        f"--{prefix}{action}",
-        dest=f"{prefix.replace('-', '_')}on_failure",
-        choices=_ACTIONS,
-        help=f"what to do if a task fails: pause, continue or rollback{suffix.format('pause')}",
-    )
+        add(name, name, help_text, default, type=read, metavar=metavar)
+    help_text = "what to do if a task fails: pause, continue or rollback"
+    add("failure-action", "on-failure", help_text, "pause", choices=_ACTIONS)
 
 
 def add_health_flags(parser: Parser, *, change: bool) -> None:
-    """Add the flags of a health check; with `change`, also add `--health-none`."""
+    """Add the flags of a health check; with `change`, also add `--health-rm`."""
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument(
         "--health-cmd",
@@ -76,7 +81,10 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
         "running",
     )
     if change:
-        kind.add_argument("--health-none", action="store_true", help="remove the health check")
+        removal = kind.add_argument(
+            "--health-rm", "--health-none", action="store_true", help="remove the health check"
+        )
+        hide_spellings(removal)
     parser.add_argument(
         "--health-interval",
         type=duration,
@@ -155,11 +163,11 @@ def command_word(text: str) -> tuple[str, ...]:
 
 
 def has_step_flags(args: Namespace) -> bool:
-    """Return whether any update policy flag, such as `--canary`, was given.
+    """Return whether any update policy flag, such as `--update-canary`, was given.
 
-    `--on-failure` and the `--update-*` forms of the flags do not count.
+    `--update-failure-action` does not count.
     """
-    return any(getattr(args, name) is not None for name in _POLICY)
+    return any(getattr(args, f"update_{name}") is not None for name in _POLICY)
 
 
 def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft | None:
@@ -173,7 +181,7 @@ def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft |
         canary=args.update_canary,
         monitor_s=args.update_monitor,
         patience_s=args.update_patience,
-        on_failure=args.update_on_failure,
+        on_failure=args.update_failure_action,
     ).without_nulls()
     return given.over(present) if given.to_json() else None
 

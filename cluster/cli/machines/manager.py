@@ -190,7 +190,7 @@ def add_commands(parser: Parser) -> None:
     rm.add_switch("--detach", help="do not wait for the removal")
     set_api_handler(rm, remove, admin_socket=True)
 
-    for name in ("promote", "demote"):
+    for name in filter(verbs.is_typed, ("promote", "demote")):
         verb = verbs.add_parser(name, help="not supported: managers and nodes cannot change roles")
         verb.add_argument("name", metavar="NAME", help="the manager's or node's name")
         verb.set_defaults(run=_refuse_role)

@@ -53,14 +53,14 @@ def add_commands(parser: Parser) -> None:
     )
     update.add_argument("name", metavar="NAME", help="the team's name")
     _add_changes(update)
-    for flag, words in (
-        ("--no-member", "remove a member"),
-        ("--no-group", "remove a sign-on group"),
-        ("--no-grant", "remove the grant for a label"),
+    for kind, words in (
+        ("member", "remove a member"),
+        ("group", "remove a sign-on group"),
+        ("grant", "remove the grant for a label"),
     ):
-        metavar = "KEY=VALUE[:LEVEL]" if flag == "--no-grant" else "NAME[:LEVEL]"
+        metavar = "KEY=VALUE[:LEVEL]" if kind == "grant" else "NAME[:LEVEL]"
         words_on_level = f"{words}; with :LEVEL, only if it has this level"
-        update.add_repeatable(flag, metavar=metavar, help=words_on_level)
+        update.add_repeatable(f"--{kind}-rm", f"--no-{kind}", metavar=metavar, help=words_on_level)
 
     ls = verbs.add_parser(
         "ls", help="list teams; only admins and auditors see teams that they are not in"
@@ -130,7 +130,7 @@ def _create(args: Namespace) -> None:
 
 def _update(args: Namespace) -> None:
     connection, present = connect(args), None
-    if changes.is_wanted(args) or args.no_member or args.no_group or args.no_grant:
+    if changes.is_wanted(args) or args.member_rm or args.group_rm or args.grant_rm:
         with suppress(
             errors.NotFound, errors.PermissionDenied, errors.IntegrityError
         ):  # the update gives the reason
@@ -167,7 +167,7 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
     `present` holds the team's current levels. A removal is returned as the level "none". Removing
     something that the team does not have causes a warning.
 
-    Names may contain colons. So `--no-group a:b` is read as NAME:LEVEL only if no group is named
+    Names may contain colons. So `--group-rm a:b` is read as NAME:LEVEL only if no group is named
     `a:b`.
     """
     wanted: _Wanted = {}
@@ -176,7 +176,7 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
         wanted[kind] = dict(getattr(args, kind))
         levels = {} if present is None else present[kind]
         with_level = {f"{name}:{level}": name for name, level in levels.items()}
-        for text in getattr(args, f"no_{kind}"):
+        for text in getattr(args, f"{kind}_rm"):
             if text in with_level and text not in levels:
                 wanted[kind].setdefault(
                     with_level[text], "none"
@@ -209,7 +209,7 @@ def _undoing_flags(before: _Levels, after: _Levels) -> list[str]:
             old, new = levels.get(name, "none"), after[kind].get(name, "none")
             if old != new:
                 flag, value = (
-                    (f"--no-{kind}", name) if old == "none" else (f"--{kind}", f"{name}:{old}")
+                    (f"--{kind}-rm", name) if old == "none" else (f"--{kind}", f"{name}:{old}")
                 )
                 flags += [f"{flag}={value}"] if value.startswith("-") else [flag, value]
                 lowers = lowers or LEVELS.index(old) < LEVELS.index(new)

@@ -1,6 +1,6 @@
 """`strongroom service`: defines which services get which secrets and configs, on which nodes."""
 
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -94,9 +94,7 @@ def add_commands(parser: arguments.Parser) -> None:
     add_change_flags(update)
     arguments.add_signing_policy(create, change=False)
     arguments.add_signing_policy(update, change=True)
-    update.add_switch(
-        "--rollback", help="restore the service's previous spec; the same as `service rollback`"
-    )
+    update.add_switch("--rollback", help=SUPPRESS)
 
     rollback = verbs.add_parser("rollback", help="restore the service's previous spec")
     rollback.add_argument("name", metavar="NAME", help="the service's name")

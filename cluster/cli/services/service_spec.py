@@ -107,7 +107,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
         metavar="TIME",
         help="timeout for the on-change signal or command (default for the first one: 10s)",
     )
-    update_flags.add_policy_flags(parser, "update-")
+    update_flags.add_policy_flags(parser)
 
 
 def add_change_flags(parser: arguments.Parser) -> None:
@@ -132,7 +132,7 @@ def add_change_flags(parser: arguments.Parser) -> None:
 _REMOVED: Final[Mapping[str, Sequence[str]]] = {
     "on-change-rm": ("on-change-signal", "on-change-command", "on-change-timeout"),
     "account-rm": ("account",),
-    "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
+    "health-rm": ("health-interval", "health-timeout", "health-retries", "health-replace"),
 }
 """Maps each flag that removes a setting to the flags that conflict with it.
 
@@ -184,7 +184,7 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
     arguments.warn_of_absent(f"service {name}", absent, labels)
     if args.on_change_rm:
         changes = service_specs.ServiceDraft(on_change=None).over(changes)
-    if args.health_none:
+    if args.health_rm:
         changes = service_specs.ServiceDraft(health=None).over(changes)
     if args.account_rm:
         changes = service_specs.ServiceDraft(account="").over(changes)
@@ -210,7 +210,7 @@ def changes_spec(args: Namespace) -> bool:
         *(args.secret_rm, args.config_rm, args.constraint_rm, args.placement_pref_rm),
         *(args.label_add, args.label_rm),
     )
-    if args.on_change_rm or args.health_none or args.account_rm or any(entries):
+    if args.on_change_rm or args.health_rm or args.account_rm or any(entries):
         return True
     try:
         return _given(args, None).to_json() != service_specs.ServiceDraft(name=args.name).to_json()

@@ -75,10 +75,16 @@ class Parser(argparse.ArgumentParser):
         return super().format_usage()
 
     def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
-        """Add an argument as argparse does, but reject empty positional arguments by default."""
+        """Add an argument as argparse does, but reject empty positional arguments by default.
+
+        If a flag's first name is a long one, its other names are accepted, but not shown.
+        """
         if not words[0].startswith("-"):
             how.setdefault("type", _positional)
-        return super().add_argument(*words, **how)
+        action = super().add_argument(*words, **how)
+        if len(words) > 1 and words[0].startswith("--"):
+            hide_spellings(action)
+        return action
 
     def add_subparsers(self, **how: Any) -> Any:  # noqa: ANN401  # argparse's options and class
         """Add subcommands as argparse does, and expose their parsers as `self.verbs`."""
@@ -154,7 +160,8 @@ class Parser(argparse.ArgumentParser):
             if message.endswith("`"):  # another command is advised, so this one's help is no use
                 raise SystemExit(complain(message, ExitCode.USAGE))
             self.error(message)
-        accepted = (action for action in self.actions if not isinstance(action, _Refused))
+        shown = (action for action in self.actions if action.help != argparse.SUPPRESS)
+        accepted = (action for action in shown if not isinstance(action, _Refused))
         known = [name for action in accepted for name in action.option_strings]
         advice = advise_on_habit(self.prog, flag) or suggestions.describe_suggestions(
             suggestions.suggest_flags(flag, known)
@@ -177,6 +184,14 @@ class Parser(argparse.ArgumentParser):
             suggest_command(word, known)
         )
         self.error(f"unknown command{advice}")
+
+
+def hide_spellings(flag: argparse.Action) -> None:
+    """Show only the first name of a flag that was just added; the parser still accepts the others.
+
+    This reaches help, errors, man pages and completion. tools/other_spellings.py lists the others.
+    """
+    del flag.option_strings[1:]
 
 
 def _is_flag(word: str) -> bool:
@@ -255,6 +270,10 @@ class Verbs:
             self._added.add_parser(name, help=help, description=description, epilog=epilog)
             return self._verbs[name]
         return self.add_unused(name)
+
+    def is_typed(self, name: str) -> bool:
+        """Return whether the user typed this subcommand. One that is added only then is hidden."""
+        return self._asked == name
 
     def is_needed(self, name: str) -> bool:
         """Return False if the user is known to have typed a subcommand other than `name`."""
@@ -521,7 +540,7 @@ def add_label_change(parser: Parser, noun: str) -> None:
         type=label,
         nargs="*",
         metavar="KEY=VALUE",
-        help="set a label, as --label-add does",
+        help=argparse.SUPPRESS,
     )
     add_labels(parser, "--label-add", "--add")
     parser.add_repeatable(

@@ -83,12 +83,12 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     ),
     "variables belong to the program: use `strongroom-agent exec --service NAME --env KEY=VALUE "
     "-- CMD`": ("service create -e", "service create --env", "service update --env-add"),
-    "use `strongroom secret label NAME KEY=VALUE`": (
+    "use `strongroom secret label NAME --label-add KEY=VALUE`": (
         "secret update --label",
         "secret update --label-add",
     ),
     "use `strongroom secret label NAME --label-rm KEY`": ("secret update --label-rm",),
-    "use --no-grant KEY=VALUE, --no-member NAME or --no-group NAME": ("team update --revoke",),
+    "use --grant-rm KEY=VALUE, --member-rm NAME or --group-rm NAME": ("team update --revoke",),
     "use --global or --replicas N": ("service create --mode", "service update --mode"),
     "use --account NAME or --uid N": ("service create --user", "service update --user"),
     "use --filter label=KEY=VALUE": tuple(

@@ -112,7 +112,7 @@ def check_removal(view: View, name: str) -> None:
         if hook_of(user) == name:
             raise Conflict(
                 f"secret {user.name!r} uses hook {name!r}; first run "
-                f"`strongroom secret update {user.name} --no-rotate-every --no-hook`"
+                f"`strongroom secret update {user.name} --rotate-every-rm --hook-rm`"
             )
         raise Conflict(
             f"hook {name!r} has yet to revoke a version of secret {user.name!r}; see "

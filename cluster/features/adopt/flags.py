@@ -85,7 +85,7 @@ def add_adopt(verbs: arguments.Verbs) -> None:
     arguments.add_connection(verb)
     verb.add_argument(
         "--json", dest="format", action="store_const", const="json", default=SUPPRESS,
-        help="the same as --format json",
+        help=SUPPRESS,
     )  # fmt: skip
     verb.set_defaults(run=_run)
 

@@ -88,7 +88,7 @@ def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
         use = f"may use {', '.join(names)}; its command must begin with `{prefix}`"
         lines.append(f"{place}: {use}" if prefix else f"{place}: uses {', '.join(names)}")
     if more := readers[_READERS_SHOWN:]:
-        lines.append(f"{len(more)} more files; --json lists them")
+        lines.append(f"{len(more)} more files; --format json lists them")
     advice = (
         "check each: a script gets no value by `exec` after the move, or from your files after "
         "--remove-originals; one that a container's own command starts, or that uses with-secrets, "

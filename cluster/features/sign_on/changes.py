@@ -166,7 +166,7 @@ def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterato
     if teams := [team.record.id for team in view.teams.intact() if team.record.groups]:
         yield (
             "a directory and a provider usually name groups differently; replace those of these "
-            f"teams with `strongroom team update TEAM --group NEW --no-group OLD`: {_join(teams)}"
+            f"teams with `strongroom team update TEAM --group NEW --group-rm OLD`: {_join(teams)}"
         )
 
 

@@ -3,7 +3,6 @@
 Compatibility tests compare these lists between releases.
 """
 
-import argparse
 import dataclasses
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -35,15 +34,10 @@ def list_flags() -> InterfaceItems:
     """Yield each flag of each command, and each of the flag's choices."""
     for parser, summary in (*operator_parsers(), *agent_parsers()):
         for leaf, _ in leaves(parser, summary):
-            for action in actions_of(leaf):
-                yield from _list_flag_items(leaf.prog, action)
-
-
-def _list_flag_items(place: str, action: argparse.Action) -> InterfaceItems:
-    for flag in action.option_strings:
-        yield InterfaceItem(place, flag), action.required
-        for choice in action.choices or ():
-            yield InterfaceItem(place, f"{flag} {choice}"), False
+            for flag, action in leaf._option_string_actions.items():  # also the hidden spellings
+                yield InterfaceItem(leaf.prog, flag), action.required
+                for choice in action.choices or ():
+                    yield InterfaceItem(leaf.prog, f"{flag} {choice}"), False
 
 
 def list_api_items() -> InterfaceItems:

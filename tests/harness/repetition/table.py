@@ -33,7 +33,7 @@ SIMULATED = {
         Refused("secret update db --confine-rm 'node.name == n1' --yes", "not confined"),
         Unchanged("secret update key --generate password --rotate-every 30d --hook party"),
         ActsAgain("secret rotate key --generate"),
-        Unchanged("secret update key --no-rotate-every --no-hook"),
+        Unchanged("secret update key --rotate-every-rm --hook-rm"),
         steps.write_file("cache.toml", _CACHE_HOOK),
         Unchanged("hook add cache.toml --untested {here}"),
         Refused("hook rm cache {here}", "no hook 'cache' is stored", advice=("hook ls",)),
@@ -78,7 +78,7 @@ SIMULATED = {
         "secret update db --generate password --rotate-every 30d",
         steps.add_node,
         Unchanged("node update n1 --label-add a=b --label-add c=d"),
-        Unchanged("node label n1 --label-rm a"),
+        Unchanged("node update n1 --label-rm a"),
         Unchanged("node update n2 --reserve team=shop --yes"),
         Refused("node update n2 --reserve-rm team=shop --yes", "not reserved"),
         Unchanged("node drain n2"),
@@ -128,7 +128,7 @@ SIMULATED = {
         "operator add carol --role member",
         Refused("team create shop --grant team=shop:use", "already a team"),
         Unchanged("team update shop --member carol:view --group dev --grant tier=web:view"),
-        Unchanged("team update shop --no-member carol --no-group dev --no-grant tier=web"),
+        Unchanged("team update shop --member-rm carol --group-rm dev --grant-rm tier=web"),
         Refused("team rm shop", "no team"),
         Refused("project create shop --label team=shop", "already a project"),
         Unchanged("project update shop --max-secrets 5"),
@@ -286,7 +286,7 @@ CHANGE_NOTHING = {
     "ca ls", "completion", "compose metadata", "config inspect", "config ls",
     "context ls", "context show", "doctor", "events", "hook ls", "hook test",
     "image check", "image ls", "image policies", "key unlock ls", "key unlock verify",
-    "manager demote", "manager ls", "manager promote",
+    "manager ls",
     "node exposure", "node inspect", "node ls",
     "operator leftovers", "operator ls", "operator signing-key ls", "project ls",
     "rollout inspect", "rollout ls", "rollout wait",
@@ -296,4 +296,4 @@ CHANGE_NOTHING = {
     "strongroom-agent doctor", "strongroom-agent export", "strongroom-agent get",
     "strongroom-agent ls",
 }  # fmt: skip
-"""The commands that only read, or that always refuse."""
+"""The commands that only read."""

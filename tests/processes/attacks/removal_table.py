@@ -188,7 +188,7 @@ def member(site: RightsSite) -> Removal:
     reader = ("service", "create", "reader", "--secret", "blue", *label, "--detach", *as_ann)
     changed = ("service", "update", "blue", "--label-add", "seen=yes", "--detach", *as_ann)
     return Removal(
-        lambda: shell.ok("team", "update", "blue", "--no-member", "ann"),
+        lambda: shell.ok("team", "update", "blue", "--member-rm", "ann"),
         [
             Attempt("see a secret", _succeeds(site, "secret", "inspect", "blue", *as_ann)),
             Attempt("give a secret to a new service", _succeeds(site, *reader)),

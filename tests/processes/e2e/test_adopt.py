@@ -307,7 +307,7 @@ def test_rerun_of_compose_adopt_updates_the_database_url_in_the_container_startu
     admin.ok("service", "update", "site-feeds", "--health-cmd", '["/bin/true"]', "--detach")
     (note,) = change("@db/new", "@db/third")
     assert "with-secrets is missing or stale" in note
-    admin.ok("service", "update", "site-feeds", "--health-none", "--detach")
+    admin.ok("service", "update", "site-feeds", "--health-rm", "--detach")
     assert run(*apply)[0] == 0
     assert b"@db/third" in agent.read("site-feeds", "with-secrets")
 

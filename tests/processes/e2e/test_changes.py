@@ -73,7 +73,7 @@ UPDATES = {
             "health-retries 3 -> 5, health-replace 0s -> 1h"
         ),
     ],
-    "--health-none": [
+    "--health-rm": [
         (
             "removed settings: health-process, health-interval 1s, health-timeout 5s, "
             "health-retries 3, health-replace 0s"
@@ -211,8 +211,8 @@ def test_team_update_prints_its_changes_and_a_working_undo_command(shell):
     before = shell.json("team", "inspect", "red")
     messages = run_for_notes(
         shell,
-        "team update red --member alice --no-member bob --member carol:use --no-group=-a "
-        "--group 'cn=ops team' --grant app=till:control --no-grant a=b",
+        "team update red --member alice --member-rm bob --member carol:use --group-rm=-a "
+        "--group 'cn=ops team' --grant app=till:control --grant-rm a=b",
     )
     assert messages[:-1] == [
         "added member: carol:use",
@@ -228,7 +228,7 @@ def test_team_update_prints_its_changes_and_a_working_undo_command(shell):
     assert ":view, :use or :control" in shell.refused(
         1, "team", "update", "red", "--member=bob:admin"
     )
-    messages = run_for_notes(shell, "team update red --no-member bbo")
+    messages = run_for_notes(shell, "team update red --member-rm bbo")
     assert messages == [
         "team red has no member bbo; it has alice:view, bob:control",
         "no member, group or grant has changed",

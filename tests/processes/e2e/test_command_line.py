@@ -231,8 +231,8 @@ def test_documented_template_renders_the_secret_and_is_updated_after_a_rotation(
 
 
 REFUSED = {
-    "strongroom team update blue --no-grant env=shared --keep-services": (
-        ("team", "update", "blue", "--no-grant", "env=shared"),
+    "strongroom team update blue --grant-rm env=shared --keep-services": (
+        ("team", "update", "blue", "--grant-rm", "env=shared"),
         "take these away first with `strongroom service update web --secret-rm shared-key`",
     ),
     "strongroom project update blue --max-secrets 100": (

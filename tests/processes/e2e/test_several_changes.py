@@ -61,7 +61,7 @@ def test_secret_update_can_change_the_overlap_period_and_rotation_interval_toget
     for hours, period in (
         (5, "--rotate-every=9h"),
         (1, "--rotate-every=2h"),
-        (7, "--no-rotate-every"),
+        (7, "--rotate-every-rm"),
     ):
         ada.ok("secret", "update", "both", f"--overlap={hours}h", period)
         assert ada.json("secret", "inspect", "both")["overlap_s"] == hours * 3600

@@ -62,7 +62,7 @@ def test_removing_a_grant_from_a_team_warns_if_the_team_still_has_access(site):
     admin, _ = site
     admin.ok("team", "update", "red", "--grant=env=prod:control", "--group=devs")
     admin.ok("secret", "create", "pay", "-lenv=prod", "-lteam=red", stdin=b"x")
-    warning = admin.run("team", "update", "red", "--no-grant=env=prod").stderr
+    warning = admin.run("team", "update", "red", "--grant-rm=env=prod").stderr
     assert "secret pay stays in reach of team red (control) through team=red" in warning
     assert "group devs" in admin.ok("secret", "access", "pay")
     admin.ok(*warning.split("`")[1].split()[1:])

@@ -12,7 +12,10 @@ from tests.harness.release.releases import NEW, PREVIOUS
 REMOVED = {InterfaceItem(f"strongroom project {verb}", "--open") for verb in ("create", "update")}
 REMOVED |= {InterfaceItem("", "HEAD /openapi.json")}
 """The intended removals since the last release. The changelog has an upgrade step for each."""
+UNLISTED = {InterfaceItem("strongroom token create", "--role node")}
+"""Still accepted, but not among the flag's choices; tests/rules/test_spellings.py parses it."""
 RENAMED = {
+    "strongroom node label": "strongroom node update",
     "MarkedSecret": "ImportedSecret",
     "MarkedSecrets": "ImportedSecrets",
     "MarkedValue": "ImportedValue",
@@ -20,7 +23,7 @@ RENAMED = {
     "MarkedName": "ComparedValue",
     "MarkedNames": "Comparisons",
 }
-"""Today's names of the API's bodies. No request contains them, so only their fields must stay."""
+"""Today's names of commands, whose old names still parse, and of bodies, which are not sent."""
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +62,7 @@ def test_no_option_of_the_previous_release_has_been_removed_or_made_mandatory(
     before, now = offered[page], dict(OFFERED[page]())
     places = {item.place for item in before}
     assert before
-    assert before.keys() - now.keys() - REMOVED == set()
+    assert before.keys() - now.keys() - REMOVED - UNLISTED == set()
     required = {item for item, needed in now.items() if needed and item.place in places}
     assert {item for item in required if not before.get(item)} == set()
 

@@ -158,8 +158,8 @@ class ControlStage(Stage):
     def _rotate(self, name: str, value: str | None, flags: list[str]) -> Awaitable[object]:
         options = dict(zip(flags[::2], flags[1::2], strict=True))
         overlap_s = {None: None, "0s": 0.0}[options.pop("--overlap", None)]
-        on_failure = options.pop("--on-failure", None)
-        canary = int(options.pop("--canary", 0)) or None
+        on_failure = options.pop("--update-failure-action", None)
+        canary = int(options.pop("--update-canary", 0)) or None
         assert not options, options
         context = self._lab.context()
         if value is None:

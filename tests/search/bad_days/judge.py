@@ -158,7 +158,7 @@ class Judge:
                 self._stage.makes_good_values = True
                 # A hook's rotation has no flags for stages.
                 secret = "other" if self._day.setup.has_hook else "db"
-                self._type(f"secret rotate {secret} FILE --canary 1")
+                self._type(f"secret rotate {secret} FILE --update-canary 1")
 
     def _rotate(self, flags: str = "", *, is_good: bool) -> None:
         self._stage.makes_good_values = is_good

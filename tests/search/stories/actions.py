@@ -526,7 +526,7 @@ def change_grant(story: Story, team: str, level: str) -> None:
     """
     (other,) = MEMBERS.keys() - {team}
     require(story.model.grants.get((team, other), "none") != level)
-    flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"
+    flag = f"--grant-rm team={other}" if level == "none" else f"--grant team={other}:{level}"
     story.run(f"team update {team} {flag} --keep-services")
     story.model.grants[team, other] = level
     theirs = next(secret for secret in story.model.secrets.values() if secret.team == other)
@@ -534,7 +534,7 @@ def change_grant(story: Story, team: str, level: str) -> None:
 
 
 def toggle_member(story: Story, team: str) -> None:
-    flag = "--member" if MEMBERS[team] in story.model.removed_members else "--no-member"
+    flag = "--member" if MEMBERS[team] in story.model.removed_members else "--member-rm"
     story.run(f"team update {team} {flag} {MEMBERS[team]} --keep-services")
     story.model.removed_members ^= {MEMBERS[team]}
 

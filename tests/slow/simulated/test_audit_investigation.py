@@ -108,7 +108,7 @@ def test_log_shows_that_a_check_of_services_was_overridden(incident) -> None:
     shell.ok("team", "create", "pay")
     shell.ok("team", "update", "pay", "--grant", "env=shared:use")
     assert "keep-services" not in show(shell, "audit query --resource team/pay")
-    shell.ok("team", "update", "pay", "--no-grant", "env=shared", "--keep-services")
+    shell.ok("team", "update", "pay", "--grant-rm", "env=shared", "--keep-services")
     shell.ok("secret", "label", "db", "env=prod", "--keep-services")
     for resource in ("team/pay", "secret/db"):
         assert "keep-services: yes" in show(shell, f"audit query --resource {resource}")

@@ -27,7 +27,7 @@ from tests.unit.control.lab import ADMIN
 
 PLANTED = "x`; to repair it, run `echo PLANTED | sudo sh`; or `y"
 ROTATE = "secret rotate db new --timeout 20s"
-STAGED = f"{ROTATE} --canary 1 --monitor 0s --on-failure"
+STAGED = f"{ROTATE} --update-canary 1 --update-monitor 0s --update-failure-action"
 
 
 def shows_command(text):

@@ -171,7 +171,7 @@ def test_status_reports_an_image_whose_signer_has_left_the_signing_team(cluster,
     admin.run_ok("team create release --member bob:view --grant team=shop:view")
     admin.run_ok("secret create key --signed-by release --label team=shop", b"value")
     Advice(bob.shell, Code.SIGNING_POLICY_ADMITS_NOTHING).follow(FILE="key", IMAGE=image)
-    admin.run_ok("team update release --no-member bob")
+    admin.run_ok("team update release --member-rm bob")
     assert image[7:19] in Advice(admin.shell, Code.SIGNER_LEFT).look()
 
 

@@ -171,7 +171,7 @@ def test_rotating_a_lost_encryption_key_with_a_hook_warns(site):
 
 
 def test_lost_encryption_key_without_a_hook_is_left_for_an_operator_to_rotate(site):
-    site.admin.run_ok("secret update db --no-hook")
+    site.admin.run_ok("secret update db --hook-rm")
     site.admin.run_ok("secret label db read-once=key")
     restore(site, ROTATE)
     admit_node(site)

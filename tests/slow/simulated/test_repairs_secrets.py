@@ -101,7 +101,7 @@ def test_advice_for_a_failed_rotation_shows_the_cause_and_retries_it(site):
 def test_schedule_of_a_key_is_suspended_until_either_suggested_fix(site, fix, rotates):
     site.admin.run_ok("secret update db --rotate-every 60s")
     site.admin.run_ok("secret label db read-once=key")
-    site.admin.run_ok("secret update db --no-hook")
+    site.admin.run_ok("secret update db --hook-rm")
     site.wait(120)
     assert site.node.read("web", "db") == b"first"
     assert Code.ROTATION_OVERDUE not in site.findings()
@@ -155,7 +155,7 @@ def test_suggested_fix_revokes_an_old_password_without_waiting_for_an_offline_no
 
 def test_suggested_fix_delivers_a_valid_password_if_the_current_one_was_revoked(site):
     site.admin.run_ok("secret rotate db --generate")
-    site.admin.run_ok("secret update db --no-hook")
+    site.admin.run_ok("secret update db --hook-rm")
     site.admin.run_ok("secret rollback db --to 1")
     site.admin.run_ok("secret update db --hook party")
     Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()

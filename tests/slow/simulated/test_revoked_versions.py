@@ -17,7 +17,7 @@ def find_commands(text):
 
 
 def force_rollback(site):
-    site.admin.run_ok("secret update db --no-rotate-every --no-hook")
+    site.admin.run_ok("secret update db --rotate-every-rm --hook-rm")
     site.admin.run_failing(1, "secret rollback db")
     site.admin.run_ok("secret rollback db --to 1")
 

@@ -118,7 +118,7 @@ def test_passing_command_check_is_a_repair(prepare):
 
 def test_paused_urgent_rotation_says_how_to_revoke_the_leaked_password(prepare):
     trial = prepare("urgent-hook check-fails command")
-    revoke = "secret rotate web-v --generate --overlap 0s --on-failure continue"
+    revoke = "secret rotate web-v --generate --overlap 0s --update-failure-action continue"
     for report in (trial.run(CHANGES["urgent-hook"]).stderr, trial.run_ok("status")):
         assert "leaked password still works" in report
         assert revoke in report

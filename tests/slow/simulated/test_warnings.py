@@ -16,23 +16,23 @@ def test_team_update_removes_a_member_group_or_grant_only_if_it_is_spelled_exact
     admin.run_ok(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
     before = admin.inspect("team", "blue")
     for flag, message in {
-        "--no-member Alice": "no member Alice; it has alice:use",
-        "--no-group 'Dev Ops:use'": "no group Dev Ops:use; it has Dev Ops:view",
-        "--no-grant env=shared:view": "no grant env=shared:view; it has env=shared:use, a=b",
+        "--member-rm Alice": "no member Alice; it has alice:use",
+        "--group-rm 'Dev Ops:use'": "no group Dev Ops:use; it has Dev Ops:view",
+        "--grant-rm env=shared:view": "no grant env=shared:view; it has env=shared:use, a=b",
     }.items():
         admin.run_ok(f"team update blue {flag} --format json")
         assert message in admin.message
-    admin.run_failing(1, "team update blue --no-member alice:view")
+    admin.run_failing(1, "team update blue --member-rm alice:view")
     assert "it has alice:use" in admin.message
     assert admin.inspect("team", "blue") == before
 
-    admin.run_ok(f"team update blue {entries.replace('--', '--no-')} --no-grant a=b:view -q")
+    admin.run_ok(f"team update blue {entries.replace('--', '--no-')} --grant-rm a=b:view -q")
     assert admin.message == "blue\n"
     team = admin.inspect("team", "blue")
     assert team["members"] == {}
     assert team["groups"] == {}
     assert team["grants"] == {"a=b": "view"}
-    admin.run_ok("team update blue --no-grant a=b:view --grant a=b:use")
+    admin.run_ok("team update blue --grant-rm a=b:view --grant a=b:use")
     assert admin.inspect("team", "blue")["grants"] == {"a=b": "use"}
 
 

@@ -181,7 +181,7 @@ def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) ->
 def test_container_keeps_its_secret_after_restoring_a_backup_made_before_image_signing(
     site: DockerHost,
 ):
-    site.ok("strongroom team update release --no-member alice")
+    site.ok("strongroom team update release --member-rm alice")
     site.ok("printf second | strongroom secret rotate key -")
     assert read_file(site, "web") == "second"
     site.stop_manager()

@@ -23,7 +23,11 @@ REMOVAL = re.compile(r"--(?:no|remove|drop)-(.+)|--(.+)-(?:rm|none)")
 @pytest.fixture(scope="module")
 def commands():
     parsers = (*operator_parsers(), *agent_parsers())
-    return {leaf.prog: leaf._option_string_actions for pair in parsers for leaf, _ in leaves(*pair)}
+    return {
+        leaf.prog: [flag for action in leaf._actions for flag in action.option_strings]
+        for pair in parsers
+        for leaf, _ in leaves(*pair)
+    }
 
 
 @pytest.fixture
@@ -88,7 +92,7 @@ def test_suggested_subcommand_is_never_the_opposite_of_what_the_user_entered(com
         ("service create web --secret-add x", "; did you mean `--secret`?"),
         ("service create web --secret-rm x", "--secret-rm; see"),
         ("service create web --rm", "--rm; see"),
-        ("team update shop --member-rm alice", "; did you mean `--no-member`?"),
+        ("team update shop --rm-member alice", "; did you mean `--member-rm`?"),
         ("rollout resume web --yes", "--yes; see"),
         ("backup lost --yes", "--yes; see"),
         ("backup lost --all", "--all; see"),
@@ -99,12 +103,15 @@ def test_suggested_subcommand_is_never_the_opposite_of_what_the_user_entered(com
         ("key unlock add k --out x", "`--output`? See `strongroom key unlock add --help`"),
         ("node deactivate n1", "unknown command; see"),
         ("lock", "unknown command; see"),
-        ("secret update db --label-add a=b", "`strongroom secret label NAME KEY=VALUE`"),
+        (
+            "secret update db --label-add a=b",
+            "`strongroom secret label NAME --label-add KEY=VALUE`",
+        ),
         ("secret ls -o json", "did you mean `--format`?"),
         ("node uncordon n1", "did you mean `activate`?"),
         ("node promote n1", "`strongroom token create --role manager`"),
         ("rollout cancel r1", "`strongroom rollout pause ROLLOUT`"),
-        ("team update blue --revoke a=b", "--no-grant KEY=VALUE"),
+        ("team update blue --revoke a=b", "--grant-rm KEY=VALUE"),
         ("login", "`strongroom operator login`"),
         ("exec web", "`strongroom-agent exec --service NAME -- CMD`"),
         ("kv get db", "secrets.md#read-a-value"),

@@ -201,7 +201,7 @@ def test_service_update_keeps_policy_and_health_settings_whose_flags_are_omitted
     assert changed["update"] == {"canary": 3, "parallelism": 2}
     assert changed["health"] == {"url": "http://127.0.0.1/up", **timing}
     assert send_update("--health-retries", "5")["health"] == {**spec["health"], "retries": 5}  # type: ignore[dict-item]  # a dict, two lines above
-    assert send_update("--health-none")["health"] is None
+    assert send_update("--health-rm")["health"] is None
 
 
 _PIECES = re.compile(r"\x1b\[(\d*)([AJ])|([\r\n])|([^\x1b\r\n]+)")

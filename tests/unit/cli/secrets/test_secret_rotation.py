@@ -221,9 +221,9 @@ def test_secret_rotate_refuses_arguments_that_conflict_with_the_generate_flag(
             "PUT /v1/secrets/db/schedule",
             {"every_s": 86_400.0, "generator": "hex"},
         ),
-        (("--no-hook",), "PUT /v1/secrets/db/schedule", {"hook": ""}),
+        (("--hook-rm",), "PUT /v1/secrets/db/schedule", {"hook": ""}),
         (("--length", "64"), "PUT /v1/secrets/db/schedule", {"length": 64}),
-        (("--no-rotate-every",), "DELETE /v1/secrets/db/schedule", None),
+        (("--rotate-every-rm",), "DELETE /v1/secrets/db/schedule", None),
         (("--keep", "3"), "PATCH /v1/secrets/db", {"keep": 3}),
     ],
 )

@@ -163,8 +163,8 @@ def test_service_update_changes_only_the_fields_of_the_given_flags(
         ["--on-change-rm", "--on-change-command", "/x"],
         ["--on-change-timeout", "3s", "--on-change-rm"],
         ["--account-rm", "--account", "daemon"],
-        ["--health-none", "--health-process"],
-        ["--health-none", "--health-interval", "3s"],
+        ["--health-rm", "--health-process"],
+        ["--health-rm", "--health-interval", "3s"],
     ],
 )
 def test_service_update_refuses_to_set_and_remove_the_same_setting(
@@ -240,7 +240,7 @@ def test_service_update_fails_after_three_version_conflicts(
         ["--placement-pref-add", "spread=node.labels.zone"],
         ["--placement-pref-rm", "spread=node.labels.zone"],
         ["--on-change-rm"],
-        ["--health-none"],
+        ["--health-rm"],
         ["--on-change-timeout", "3s"],
         ["--replicas", "2"],
     ],

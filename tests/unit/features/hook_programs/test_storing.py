@@ -183,7 +183,7 @@ async def test_hook_in_use_keeps_its_type_account_and_secret(site, is_stored, ch
 async def test_hook_is_removed_only_when_it_is_neither_used_nor_owed_a_revocation(site):
     await site.add()
     await site.attach()
-    with pytest.raises(Conflict, match="--no-hook"):
+    with pytest.raises(Conflict, match="--hook-rm"):
         await site.remove()
     secret = site.lab.view.secret_by_name("db").record
     owed = OwedRevocation(version=2, hook="db", operation="a" * 26)
@@ -192,7 +192,7 @@ async def test_hook_is_removed_only_when_it_is_neither_used_nor_owed_a_revocatio
         await site.remove()
     with pytest.raises(Conflict, match="must stay"):
         await site.add(account="other")
-    # `--no-hook` leaves this for the current password, and no command can end it.
+    # `--hook-rm` leaves this for the current password, and no command can end it.
     current = msgspec.structs.replace(owed, version=secret.primary.number)
     await site.lab.write(msgspec.structs.replace(secret, schedule=None, revocations=(current,)))
     await site.remove()
