@@ -23,6 +23,7 @@ from strongroom.cluster.control.requests import RequestContext, Result
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
+from strongroom.cluster.control.rules.responses import ListForm
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -70,11 +71,15 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         limit: int | None = None,
         after: str = "",
         primary_only: bool = False,
+        brief: bool = False,
     ) -> api.SecretList:
-        page = secrets.list_json(
-            principal, Paging(limit, after), labels=label, prefix=prefix, primary_only=primary_only
-        )
-        # Each entry is the cached JSON of a `Secret`, which the encoder copies.
+        form: ListForm = "row" if brief else "primary" if primary_only else "whole"
+        paging = Paging(limit, after)
+        page = secrets.list_json(principal, paging, labels=label, prefix=prefix, form=form)
+        # Each entry is cached JSON, which the encoder copies.
+        if brief:
+            rows = cast("list[api.SecretRow]", page.entries)
+            return {"secrets": [], "rows": rows, **page.continuation()}
         return {"secrets": cast("list[api.Secret]", page.entries), **page.continuation()}
 
     router.read(api.inspect_secret)(secrets.inspect)

@@ -360,7 +360,7 @@ def test_failed_certificate_renewal_warns_and_is_not_retried(
     assert "was not renewed" in done.err
     assert [received.path for received in manager.requests] == [
         "/v1/renew?confirms=true",
-        "/v1/secrets?primary_only=true&limit=1000",
+        "/v1/secrets?primary_only=true&brief=true&limit=1000",
     ]
     assert files.load("lab").chain_pem == before.chain_pem
 

@@ -12,6 +12,7 @@ from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run
 
 LISTS = [("secret", "secrets"), ("config", "configs"), ("node", "nodes"), ("service", "services")]
+BRIEF = "&primary_only=true&brief=true"
 SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}
 FIELDS = {
     "secrets": {"versions": [], "used_by": []},
@@ -54,7 +55,7 @@ def test_ls_joins_all_pages_into_one_list(
 def test_ls_sends_its_filter_and_a_request_id_with_every_page(run, manager, context, noun, key):
     manager.on(f"GET /v1/{key}", build_paginator(key, 1_500))
     assert run(noun, "ls", "--filter", "label=team=red", "-q").out == ""
-    assert [request.path.replace("&primary_only=true", "") for request in manager.requests] == [
+    assert [request.path.replace(BRIEF, "") for request in manager.requests] == [
         f"/v1/{key}?label=team%3Dred&limit=1000",
         f"/v1/{key}?label=team%3Dred&limit=1000&after=n00999",
     ]
@@ -92,4 +93,4 @@ def test_secret_ls_fetches_old_versions_only_for_json(run: Run, manager: Canned,
     for flags in ((), ("-q",), ("--format", "json")):
         run("secret", "ls", *flags)
     paths = [sent.path for sent in manager.requests if sent.path.startswith("/v1/secrets")]
-    assert ["primary_only=true" in path for path in paths] == [True, True, False]
+    assert [BRIEF[1:] in path for path in paths] == [True, True, False]

@@ -36,13 +36,28 @@ async def test_list_of_primary_versions_differs_from_the_full_list_only_in_versi
 ):
     await lab.create_secret("db")
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
-    for primary_only in (True, False, True):  # both are cached
+    for form in ("primary", "whole", "primary"):  # both are cached
         (expected,) = lab.secrets.list(AUDITOR).entries
         assert [version["number"] for version in expected["versions"]] == [1, 2]
-        if primary_only:
+        if form == "primary":
             del expected["versions"][0]
-        (text,) = lab.secrets.list_json(AUDITOR, WHOLE, primary_only=primary_only).entries
+        (text,) = lab.secrets.list_json(AUDITOR, WHOLE, form=form).entries
         assert json.loads(bytes(text)) == expected
+
+
+async def test_brief_row_has_the_primary_version_and_no_empty_field(lab: ControlLab):
+    await create_red_secret_and_service(lab)
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"22"))
+    (whole,) = lab.secrets.list(AUDITOR).entries
+    (text,) = lab.secrets.list_json(AUDITOR, WHOLE, form="row").entries
+    assert json.loads(bytes(text)) == {
+        "name": "db",
+        "version": 2,
+        "size": 2,
+        "labels": RED,
+        "used_by": ["web"],
+        "updated_at": whole["updated_at"],
+    }
 
 
 async def test_cached_secret_list_reflects_every_change_and_the_rights_of_each_reader(
