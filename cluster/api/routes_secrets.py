@@ -20,10 +20,10 @@ from strongroom.cluster.control.operations.secrets import Secrets, SecretVersion
 from strongroom.cluster.control.pages import Paging
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext, Result
+from strongroom.cluster.control.rules.responses import ListForm
 from strongroom.cluster.control.rules.rollouts.rollouts import PolicyChange
 from strongroom.cluster.protocol.api import configs as configs_api
 from strongroom.cluster.protocol.api import hooks, rotations
-from strongroom.cluster.control.rules.responses import ListForm
 from strongroom.cluster.protocol.api import secrets as api
 from strongroom.cluster.protocol.api.rollouts import FailureActionName
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -77,10 +77,12 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
         paging = Paging(limit, after)
         page = secrets.list_json(principal, paging, labels=label, prefix=prefix, form=form)
         # Each entry is cached JSON, which the encoder copies.
-        if brief:
-            rows = cast("list[api.SecretRow]", page.entries)
-            return {"secrets": [], "rows": rows, **page.continuation()}
-        return {"secrets": cast("list[api.Secret]", page.entries), **page.continuation()}
+        listed: api.SecretList = (
+            {"secrets": [], "rows": cast("list[api.SecretRow]", page.entries)}
+            if brief
+            else {"secrets": cast("list[api.Secret]", page.entries)}
+        )
+        return {**listed, **page.continuation()}
 
     router.read(api.inspect_secret)(secrets.inspect)
 

@@ -43,6 +43,7 @@ from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, verify_statement
 from strongroom.cluster.protocol.api import audit as api
 from strongroom.cluster.protocol.api.audit import MAX_ENTRIES
+from strongroom.cluster.protocol.api.copied import copy_fields
 from strongroom.cluster.protocol.audit_changes import ANY_NAME
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
@@ -388,15 +389,7 @@ def _entry_response(
     if entry.reason:
         response["reason"] = entry.reason
     if entry.changes:
-        response["changes"] = [
-            {
-                "object": change.object,
-                "setting": change.setting,
-                "old": change.old,
-                "new": change.new,
-            }
-            for change in entry.changes
-        ]
+        response["changes"] = [copy_fields(change, api.AuditChange) for change in entry.changes]
     if entry.objects:
         response["objects"] = list(entry.objects)
     return response

@@ -18,6 +18,7 @@ from strongroom.cluster.manager.storage.engine_start import StartedEngine
 from strongroom.cluster.manager.storage.pausing import PausableManager
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.api.admin import LostQuorum, MigrateRequest, RecoverRequest, Step
+from strongroom.cluster.protocol.api.copied import copy_fields
 from strongroom.cluster.protocol.errors import (
     Conflict,
     InvalidRequest,
@@ -111,12 +112,7 @@ class EngineChanges:
         Raises Conflict if a majority of the managers is reachable.
         """
         loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
-        return {
-            "own": loss.own,
-            "voters": list(loss.voters),
-            "unreachable": list(loss.unreachable),
-            "revision": loss.revision,
-        }
+        return copy_fields(loss, LostQuorum)
 
     def recover_quorum(self, request: RecoverRequest) -> AsyncIterator[Step]:
         """Make this manager the only member after a permanent loss of quorum, yielding progress."""

@@ -12,6 +12,7 @@ from strongroom.cluster.control.rules.recovery.restored import REPORTED
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol import ids, read_once
+from strongroom.cluster.protocol.api.copied import copy_fields
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, NodeNotFound, SecretNotFound
@@ -278,7 +279,5 @@ def _receipt_response(view: View, receipt: ReceiptRecord) -> Receipt:
 def volumes_response(view: View, task: str) -> list[Volume]:
     """Return the container volumes that hold a task's files, as last reported by the agent."""
     stored = view.task_statuses.get_intact(task)
-    return [
-        {"name": volume.name, "containers": list(volume.containers), "error": volume.error}
-        for volume in (stored.record.volumes if stored is not None else ())
-    ]
+    volumes = stored.record.volumes if stored is not None else ()
+    return [copy_fields(volume, Volume) for volume in volumes]

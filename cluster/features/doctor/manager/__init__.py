@@ -8,6 +8,7 @@ from strongroom.cluster.api.router import Router
 from strongroom.cluster.control.issuing import get_cluster
 from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.protocol.api import admin as api
+from strongroom.cluster.protocol.api.copied import copy_fields
 
 
 def create_routes(get_parts: Callable[[], ManagerParts]) -> Router:
@@ -25,11 +26,6 @@ def create_routes(get_parts: Callable[[], ManagerParts]) -> Router:
         requests, own = cases.requests, cases.manager_id
         view = requests.store.view
         checks = await MemberChecks(view, get_cluster(view).trust_domain, requests.clock, own).run()
-        return {
-            "checks": [
-                {"name": check.name, "strength": check.strength, "detail": check.detail}
-                for check in checks
-            ]
-        }
+        return {"checks": [copy_fields(check, api.MemberCheck) for check in checks]}
 
     return router
