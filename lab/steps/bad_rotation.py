@@ -47,7 +47,7 @@ def _rotate_well(lab: Lab) -> None:
     done = lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
     canary, *others = _list_released_nodes(done)
     lab.narrator.observe(
-        "one node, the canary, gets the new credential first", seen=len(others), expected=1
+        "one node, the canary, gets the new credential first", seen=len(others) == 1
     )
     proven = done.stdout.index(f"{canary} (service twitter): done")
     later = done.stdout.index(f"{others[0]} (service twitter): released")

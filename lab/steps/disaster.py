@@ -87,8 +87,10 @@ def _restore(lab: Lab) -> None:
     lab.narrator.say(f"Time from the first restore command until red had its file: {took_s:.1f} s.")
     _run_at_second_site(lab, "secret", "ls")
     names = {secret["name"] for secret in lab.shell.ask(*_WORDS, "secret", "ls")}
-    lab.narrator.observe("lost: the secret that is newer than the backup", seen=_LATE not in names)
-    lab.narrator.observe("kept: the secrets of the backup", seen=names, expected=_in_backup())
+    lab.narrator.observe(
+        "the secret that is newer than the backup is lost", seen=_LATE not in names
+    )
+    lab.narrator.observe("these secrets of the backup are kept", seen=names, expected=_in_backup())
 
 
 def _restart_first_site(lab: Lab) -> None:

@@ -52,7 +52,7 @@ def _judge_rotations(lab: Lab, output: list[str], last: str) -> None:
     lab.narrator.observe(check, seen=versions, expected=expected)
     shown = lab.shell.ask("strongroom", "secret", "inspect", BLUE.secret)
     stored = sorted(int(version["number"]) for version in shown["versions"])
-    check = "versions stored: none lost, none applied twice"
+    check = "no version is lost or stored twice, so the store has"
     lab.narrator.observe(check, seen=stored, expected=[1, *expected])
     if lab.capabilities.why_no_delivery:
         return

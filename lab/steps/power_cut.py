@@ -26,7 +26,7 @@ def _cut_power(lab: Lab) -> None:
     for name in lab.managers:
         lab.processes.kill(name)
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    check = "no manager responds: the command's exit code is"
+    check = "no manager responds, so the command exits with"
     lab.narrator.observe(check, seen=done.code, expected=_EXIT_UNAVAILABLE)
     if lab.capabilities.why_no_delivery:
         return
@@ -44,7 +44,7 @@ def _value(lab: Lab, name: str) -> Path:
 def _start_locked(lab: Lab) -> None:
     start_locked(lab, missing(lab))
     done = lab.shell.attempt("strongroom", "secret", "ls")
-    check = "still no manager responds: the command's exit code is"
+    check = "still no manager responds, so the command exits with"
     lab.narrator.observe(check, seen=done.code, expected=_EXIT_UNAVAILABLE)
     open_ports = sorted(set(ports.listening(lab.layout.ports)) - {lab.layout.third_party_port})
     lab.narrator.observe("ports on which a locked manager listens", seen=open_ports, expected=[])

@@ -55,9 +55,8 @@ def judge_split(narrator: Narrator, table: Table) -> None:
     narrator.observe(
         "raftos: acknowledged writes that were lost", seen=int(gone["raftos"]), expected=1
     )
-    narrator.observe(
-        "control: with the majority counted correctly", seen=int(sides["repaired"]), expected=0
-    )
+    check = "control: if raftos counts the majority correctly, neither side acknowledges"
+    narrator.observe(check, seen=int(sides["repaired"]) == 0)
     narrator.observe("etcd: sides that acknowledge", seen=int(sides["etcd"]), expected=0)
     check = "control: etcd continues once the partition has healed"
     narrator.observe(check, seen=after["etcd"] == "yes")

@@ -190,7 +190,7 @@ STEP = Step(
         answer="none fails",
         evidence=(_NO_CALL_FAILED, _BOTH_RENEWED),
         explanation="""The agents renew certificates before they expire, and red reloads its
-        files. The new ones last a day.""",
+        files. The lab has raised their lifetime to a day.""",
     ),
     sequel=_BLUE_CALLS,
 )
