@@ -62,6 +62,8 @@ from strongroom.cluster.store.view import AUDIT
 RESOURCE: Final = Resource("audit")
 SCAN_RECORDS: Final = 2_000
 """The maximum number of audit records per request. Clients continue with `cursor`."""
+MIN_RUN: Final = 20
+"""The fewest audit records to fetch at once, because each fetch is a request to the engine."""
 PAGE_CHANGE_BYTES: Final = 2 * 1024 * 1024
 """A page ends once its entries' lists have this size, because clients refuse a huge response."""
 AUDIT_INTERVAL_S: Final = 600.0
@@ -250,8 +252,11 @@ class AuditQuery:
         places = self._list_places(newest=newest, cursor=cursor)
         names = DeliveryNames(self._requests.store.view)
         at: int | None = None
-        change_bytes = 0
-        for run in _split_into_runs(places):
+        change_bytes, searched, limit = 0, 0, min(limit, MAX_ENTRIES)
+        while run := places[
+            searched : searched + _choose_run_length(searched, len(entries), limit)
+        ]:
+            searched += len(run)
             records = await self._index.read(run)
             for placed in reversed(records) if newest else records:
                 reuse.notice(placed.record.entries)
@@ -260,7 +265,7 @@ class AuditQuery:
                     lists = entry.get("changes"), entry.get("objects")
                     change_bytes += len(msgspec.json.encode(lists))
                 at = placed.position
-                if len(entries) >= min(limit, MAX_ENTRIES) or change_bytes >= PAGE_CHANGE_BYTES:
+                if len(entries) >= limit or change_bytes >= PAGE_CHANGE_BYTES:
                     return _page_response(entries, at, up_to)
         return _page_response(entries, at if len(places) == SCAN_RECORDS else None, up_to)
 
@@ -333,9 +338,16 @@ class AuditQuery:
         self._audited_at[key] = now_s
 
 
-def _split_into_runs(places: list[Place]) -> Iterator[list[Place]]:
-    for start in range(0, len(places), MAX_RUN):
-        yield places[start : start + MAX_RUN]
+def _choose_run_length(searched: int, found: int, limit: int) -> int:
+    """Return how many records to decrypt next, for a page of `limit` entries.
+
+    A record has one entry on a quiet cluster, and dozens after an import. Whatever is decrypted
+    beyond the page's end is wasted, so the `found` entries of the `searched` records set the pace.
+    """
+    if not searched:
+        return MIN_RUN
+    needed = (limit - found) * searched // found if found else MAX_RUN
+    return max(MIN_RUN, min(needed, MAX_RUN))
 
 
 def _page_response(

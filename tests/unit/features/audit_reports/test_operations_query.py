@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from strongroom.cluster.features.audit_reports.operations import AuditFilter, Au
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied, TooManyRequests
 from strongroom.cluster.protocol.ids import ManagerId
+from strongroom.cluster.store import audit_index
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
@@ -222,3 +224,16 @@ async def test_admin_can_verify_the_audit_log_while_auditors_flood_the_verificat
         assert not admins.done()
     assert (await admins)["whole"]
     await asyncio.gather(*waiting)
+
+
+async def test_reading_a_busy_log_decrypts_each_record_about_once(lab, audit, monkeypatch):
+    records, entries_each = 400, 25
+    entry = AuditEntry(at=0.0, caller="m1", action="secret.create", resource="s", allowed=True)
+    for _ in range(records):
+        await lab.store.commit(Write((), (entry,) * entries_each))
+    monkeypatch.setattr(audit_index, "MAX_OPENED", 0)  # as in a log far larger than the cache
+    opened = Mock(wraps=audit_index.open_audit_record)
+    monkeypatch.setattr(audit_index, "open_audit_record", opened)
+    found = await read_audit_entries(audit, action="secret.create")
+    assert len(found) == records * entries_each
+    assert records <= opened.call_count < 1.5 * records
