@@ -138,30 +138,28 @@ def _describe_object(resource: str) -> str:
 
 def _describe_settings(changes: list[AuditChange]) -> Iterator[str]:
     """Yield a few words for each change of one object."""
-    is_removed = (changes[0]["setting"], changes[0]["new"]) == (EXISTS, "no")
-    has_date = any(change["setting"] == "certificate-expires" for change in changes)
-    for change in changes:
-        setting = change["setting"]
-        old, new = (_format_value(setting, value) for value in (change["old"], change["new"]))
+    # Each read of a response's field checks its type, which adds up in a long log.
+    fields = [(change["setting"], change["old"], change["new"]) for change in changes]
+    is_removed = fields[0][0] == EXISTS and fields[0][2] == "no"
+    for setting, old, new in fields:
         if setting == EXISTS:
             yield "removed" if is_removed else "created"
         elif setting == CUT:
-            yield f"and {new} more changes, which did not fit into the log"
-        elif setting == "certificate" and has_date:
+            yield f"and {_format_value(setting, new)} more changes, which did not fit into the log"
+        elif setting == "certificate" and any(name == "certificate-expires" for name, *_ in fields):
             continue  # the date says more than the serial number
-        elif words := _describe_event(change):
+        elif words := _describe_event(setting, old, new):
             yield words
-        elif change["old"] is None:
-            yield f"{setting}: {new}"
-        elif is_removed and change["new"] in {None, "removed"}:
-            yield f"{setting} was {old}"
+        elif old is None:
+            yield f"{setting}: {_format_value(setting, new)}"
+        elif is_removed and new in {None, "removed"}:
+            yield f"{setting} was {_format_value(setting, old)}"
         else:
-            yield f"{setting}: {old} -> {new}"
+            yield f"{setting}: {_format_value(setting, old)} -> {_format_value(setting, new)}"
 
 
-def _describe_event(change: AuditChange) -> str:
+def _describe_event(setting: str, old: str | None, new: str | None) -> str:
     """Return words for a change whose old and new value would be cryptic, or else ""."""
-    setting, old, new = change["setting"], change["old"], change["new"]
     if setting == TASK:
         return f"placed on node/{new}" if new else f"removed from node/{old}"
     if setting == "name-reserved":

@@ -39,14 +39,16 @@ def screen_width() -> int:
     return shutil.get_terminal_size().columns
 
 
-def break_into_rows(words: Sequence[str], first_indent: int, indent: int) -> list[list[str]]:
+def break_into_rows(
+    words: Sequence[str], first_indent: int, indent: int, width: int
+) -> list[list[str]]:
     """Return the words of each row. A word is never split, even if it contains spaces.
 
     The first row begins after `first_indent` columns, and the others after `indent` columns.
     """
     rows = textwrap.wrap(
         " ".join(word.replace(" ", _GLUE) for word in words),
-        screen_width(),
+        width,
         initial_indent=" " * first_indent,
         subsequent_indent=" " * indent,
         break_long_words=False,
@@ -102,7 +104,7 @@ def _find_final_commands(line: str) -> list[re.Match[str]]:
 
 def _add_words(rows: list[str], words: Sequence[str]) -> None:
     """Append `words` to `rows`, beginning in a new row."""
-    for row in break_into_rows(words, _INDENT if rows else 0, _INDENT):
+    for row in break_into_rows(words, _INDENT if rows else 0, _INDENT, screen_width()):
         text = " ".join(row)
         is_indented = rows and _INDENT + len(text) <= screen_width()
         rows.append(" " * _INDENT + text if is_indented else text)

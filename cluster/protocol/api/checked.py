@@ -30,9 +30,9 @@ class _CheckedObject(dict[str, object]):
     def __getitem__(self, key: str) -> object:
         if key not in self:
             raise _invalid_field(key)
-        value = self.get(key)
-        if value is None and key in self.fields:
-            self.fields[key].check(None, key)
+        value, declared = dict.get(self, key), self.fields.get(key)
+        if declared is not None and type(value) not in declared.plain:
+            value = self[key] = declared.check(value, key)
         return value
 
     def get(self, key: str, default: Any = None) -> Any:  # noqa: ANN401  # as dict.get

@@ -51,3 +51,10 @@ def test_each_part_keeps_its_colour_across_wrapped_lines():
 )
 def test_shortened_list_shows_whole_names_and_counts_the_rest(width, text):
     assert fit_names(["alpha", "beta", "gamma", "epsilons"], width) == text
+
+
+@pytest.mark.parametrize("parts", [("a", "b"), (" a", "", "b"), ("a ", Span("b")), ("a  b",)])
+def test_words_of_a_line_that_fits_are_also_one_space_apart(parts):
+    with capture_screen() as screen:
+        write_wrapped(*parts)
+    assert screen.lines() == ["a b"]
