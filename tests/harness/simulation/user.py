@@ -61,3 +61,11 @@ def admin(cluster):
 
 def get_admin_socket(cluster):
     return str(cluster.managers[0].admin_socket)
+
+
+def enrol_operator(cluster, admin, name, role="member"):
+    """Add an operator, and return them as a user with a shell of their own."""
+    user = ShellUser(InProcessCommandLine(cluster.base / name))
+    token = admin.run_ok(f"operator add {name} --role {role}")
+    user.run_ok(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
+    return user

@@ -179,8 +179,8 @@ def test_rotation_timeout_suggests_rollout_inspect(cluster, admin):
     assert read_files(cluster) == {"db": b"two"}
 
 
-def test_rollout_inspect_with_a_service_name_suggests_rollout_ls(admin):
-    admin.run_failing(1, "rollout inspect web")
+def test_rollout_inspect_with_an_unknown_name_suggests_rollout_ls(admin):
+    admin.run_failing(1, "rollout inspect wbe")
     (row,) = (line for line in admin.follow_advice("rollout ls").splitlines() if " web " in line)
     assert admin.inspect("rollout", row.split()[0])["name"] == "web"
 
@@ -294,7 +294,7 @@ def test_wrong_flag_for_removing_a_team_member_gets_a_working_suggestion(admin, 
     admin.run_ok("secret label db team=shop")
     admin.run_ok("team create shop --member bob:view --grant team=shop:control")
     assert bob.run_ok("secret ls -q") == "db\n"
-    admin.run_failing(2, "team update shop --member-rm bob")
+    admin.run_failing(2, "team update shop --rm-member bob")
     admin.run_ok(f"team update shop {admin.extract_from_message('did you mean `(.*?)`')} bob")
     assert bob.run_ok("secret ls -q") == ""
 

@@ -122,12 +122,12 @@ def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
 PLANTED = "run `strongroom node evict n2`"
 
 
-@pytest.mark.parametrize("words", ["secret rotate db", "rollout inspect r1", "rollout ls"])
+@pytest.mark.parametrize("words", ["secret rotate db", "rollout inspect db", "rollout ls"])
 def test_nodes_text_cannot_pass_for_advice_in_a_log(run, manager, context, words):
     rollout = build_rollout("paused", "failed", reason=f"web on n1: {PLANTED}")
     manager.on(
         "GET /v1/rollouts",
-        (200, {"rollouts": [{"id": "r1", "what": "rotate", "reason": rollout["reason"]}]}),
+        (200, {"rollouts": [{key: rollout[key] for key in ("id", "what", "name", "reason")}]}),
     )
     rollout["targets"][0]["error"] = PLANTED
     rollout["not_notified"] = [{"service": "web", "node": "n1", "reason": PLANTED}]
