@@ -218,7 +218,8 @@ def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: st
     ("command", "pattern"),
     [
         ("service ls", r"^shop .* and 3\d more "),
-        ("secret inspect", r"\Adb: version 3, used by web\nRotates every 30d .* next in \d+ days"),
+        ("secret inspect", r"\Adb: version 3 \(created .*\), used by web$"),
+        ("secret inspect", r"^Rotates every 30d .* next in \d+ days"),
         ("secret inspect", r"^It must be rotated: node n1 was evicted"),
         ("service inspect", r"\Ashop: 1 of 1 task placed"),
         ("node inspect", rf"\A{NODE}: ready, availability active, 2 tasks"),
