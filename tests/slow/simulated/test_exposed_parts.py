@@ -4,6 +4,8 @@
 after it. All of them count as leaked when the node is evicted.
 """
 
+import re
+
 import pytest
 
 from tests.harness.clusters.command_line import open_admin_shell
@@ -96,3 +98,33 @@ def test_suggested_fix_for_a_leaked_connection_url_delivers_a_new_url_to_the_nod
     admin.run_ok(list_fixes(admin)[0])
     assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"
     assert len(admin.shell.json("status")["exposed"]["groups"][0]["secrets"]) == 1
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "rotate {} --generate password",
+        "rotate {} --generate",
+        "update {} --generate hex --rotate-every 30d",
+    ],
+)
+def test_random_value_for_a_part_is_refused_and_the_url_stays(cluster, admin, command):
+    part = list_fixes(admin)[0].split()[2]
+    admin.run_failing(1, f"secret {command.format(part)}")
+    assert cluster.agents[1].read("shop", "URL") == b"redis://shop:second@db:6390"
+    (admin.home / "FILE").write_text("redis://other:")
+    admin.follow_advice("secret rotate")
+    assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"
+
+
+def test_part_can_be_generated_by_a_format_that_has_its_text(cluster, admin):
+    part = list_fixes(admin)[0].split()[2]
+    admin.run_ok(f"secret rotate {part} --generate 'redis://u{{b:24}}:'")
+    admin.run_ok(f"secret rotate {part} --generate")
+    assert re.fullmatch(rb"redis://u\w{24}:second@db:6390", cluster.agents[1].read("shop", "URL"))
+
+
+def test_service_cannot_stop_a_rotation_by_giving_a_secret_the_file_name_of_a_part(admin):
+    admin.run_ok("secret create db --generate password")
+    admin.run_ok("service update shop --secret-add source=db,target=URL.part3 --detach")
+    admin.run_ok("secret rotate db --generate")

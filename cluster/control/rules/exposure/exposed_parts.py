@@ -1,7 +1,7 @@
 """Gives advice on an exposed secret that is only a fragment of an imported value. Pure.
 
 An imported value, such as a URL, may be stored as a template plus several secrets, called *parts*.
-An exposed part must not be rotated to a random value, because that would break the URL. Besides,
+A random value in place of a part would break the URL, so `check_generator` refuses that. Besides,
 most parts are harmless, such as a host name.
 
 Only the operator knows whether a part is harmless, and the warning cannot be dismissed. So the
@@ -13,14 +13,17 @@ advice covers both cases:
 Source: docs/design/import.md#exposed-parts.
 """
 
+import re
 from dataclasses import dataclass
 from typing import Final
 
 from strongroom.cluster.control.policy import Principal, in_reach
 from strongroom.cluster.control.rules.findings import fix
+from strongroom.cluster.control.rules.secrets.generators import is_format
 from strongroom.cluster.control.rules.secrets.versions import specs_of
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.protocol.entry_parts import is_part_of
+from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import qualify_target
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord
@@ -32,6 +35,8 @@ PART_ADVICE: Final = (
     "it is a part of an imported entry, such as a URL: check it for credentials, and never "
     f"generate it; to end the warning, see {_MANUAL}"
 )
+_PART_NAME: Final = re.compile(r".+-[0-9a-f]{8}-[0-9]+")
+"""Matches `STEM-DIGEST-NUMBER`, the name that an import gives to the secret of a part."""
 _MAX_SERVICES: Final = 3
 """The maximum number of `service update` commands to suggest for an exposed secret."""
 
@@ -60,6 +65,24 @@ def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
     )
     found = (_find_entry(service, secret) for service in services)
     return sorted(filter(None, found), key=lambda entry: entry.service.name)
+
+
+def check_generator(view: View, secret: SecretRecord, generator: str) -> None:
+    """Raise Conflict if `secret` is a part, and `generator` would replace its text with noise.
+
+    A format is allowed, because it has the text too. The secret's own name must be that of a part:
+    whoever may attach a secret chooses its file name, and must not be able to stop its rotation.
+    """
+    if (
+        not is_format(generator)
+        and _PART_NAME.fullmatch(secret.name)
+        and find_entries(view, secret)
+    ):
+        raise Conflict(
+            f"secret {secret.name!r} is a part of an imported entry, such as a URL, which a "
+            "generated value would break; if the part has a credential, store its whole new text "
+            f"with `strongroom secret rotate {secret.name} FILE`; if it has none, see {_MANUAL}"
+        )
 
 
 def list_part_fixes(
