@@ -56,10 +56,12 @@ class Entry(NamedTuple):
     """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""
     has_doubtful_comment: bool = False
     """Whether a comment in this line of a `.env` file looks like the rest of the value."""
+    may_be_other_format: bool = False
+    """Whether this line, read as `.env`, looks like a format that would give another value."""
     is_literal: bool = False
     """Whether the author has marked the text as the value itself, as single quotes do."""
     is_placeholder: bool = False
-    """Whether this value of a `.env` or YAML file was written for another tool to replace."""
+    """Whether this value was written for another tool to replace."""
     is_setting: bool = False
     """Whether the value is from a `.env`, flat YAML or flat JSON file, as people write them."""
     is_file: bool = False

@@ -30,7 +30,7 @@ from strongroom.cluster.features.imports.entries import (
 )
 from strongroom.cluster.features.imports.export import read_export_folder, read_export_stream
 from strongroom.cluster.features.imports.kubernetes import read_flat_yaml, read_kubernetes
-from strongroom.cluster.features.imports.placeholders import begins_with_placeholder
+from strongroom.cluster.features.imports.placeholders import begins_with_placeholder, is_placeholder
 from strongroom.cluster.features.imports.vault import read_vault
 from strongroom.cluster.host.written_files import open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -204,8 +204,8 @@ def _detect_json_form(text: str) -> str:
 def is_doubtful(entry: Entry) -> bool:
     """Return whether a value that is imported as it is may not be what its author meant.
 
-    That excludes an export's values, which were secrets already, and the placeholders of `.env` and
-    YAML files, which are imported only on request.
+    That excludes an export's values, which were secrets already, and one-line placeholders, which
+    are imported only on request.
     """
     if entry.is_exported or entry.is_literal or entry.is_placeholder:
         return False
@@ -241,6 +241,7 @@ def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
         if not stat.S_ISREG(found.stat().st_mode):
             raise InvalidRequest(f"{path.name} is not a file")
         value = read_secret_file(str(found), VALUE_LIMIT, "secret")
-        if encryption := find_encryption(value.reveal()):
-            raise encryption.refusal(path.name, encryption.advise(value.reveal(), name=""))
-        yield Entry(path.name, path.name, value, is_file=True)
+        raw = value.reveal()
+        if encryption := find_encryption(raw):
+            raise encryption.refusal(path.name, encryption.advise(raw, name=""))
+        yield Entry(path.name, path.name, value, is_placeholder=is_placeholder(raw), is_file=True)

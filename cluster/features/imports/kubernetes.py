@@ -76,8 +76,8 @@ def read_flat_yaml(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
         yield from reader.read_mapping(document)
 
 
-def _split_documents(text: str) -> Iterator[tuple[str, int, bool]]:
-    """Split `text` into pieces for the YAML parser, and yield (piece, first line, is JSON).
+def _split_documents(text: str) -> Iterator[tuple[str, int]]:
+    """Split `text` into pieces for the YAML parser, and yield (piece, first line).
 
     If `text` is a series of JSON documents, each document becomes one piece. Any other text is
     yielded whole.
@@ -85,7 +85,7 @@ def _split_documents(text: str) -> Iterator[tuple[str, int, bool]]:
     try:
         places = [place for _, place in islice(read_json_documents(text), NODES_LIMIT)]
     except InvalidRequest:
-        yield text, 1, False
+        yield text, 1
         return
     if len(places) == NODES_LIMIT:
         raise _too_many_nodes()
@@ -93,7 +93,7 @@ def _split_documents(text: str) -> Iterator[tuple[str, int, bool]]:
     for place in places:
         line += text.count("\n", counted, place.start)
         counted = place.start
-        yield _JSON_STRING.sub(_as_yaml_string, text[place]), line, True
+        yield _JSON_STRING.sub(_as_yaml_string, text[place]), line
 
 
 def _as_yaml_string(found: re.Match[str]) -> str:
@@ -130,13 +130,12 @@ class _Reader:
     def __init__(self, keys: Collection[str]) -> None:
         self._first_line = 1
         """The line number in the file at which the text currently being parsed starts."""
-        self._is_json = False
         self._keys = keys
         self._bytes_left = EXPANDED_LIMIT
 
     def parse(self, text: str) -> Iterator[yaml.Node]:
-        for document, first_line, is_json in _split_documents(text):
-            self._first_line, self._is_json = first_line, is_json
+        for document, first_line in _split_documents(text):
+            self._first_line = first_line
             yield from _compose(document, first_line)
 
     def read_mapping(self, document: yaml.Node) -> Iterator[Entry]:
@@ -153,8 +152,15 @@ class _Reader:
             what = f"the value in {where}, near column {node.start_mark.column + 1},"
             text = node.value if is_text else _read_text(node, what)
             self._count(len(text))
-            entry = Entry(where, key, SecretBytes(text.encode()), is_setting=True)
-            yield self._mark_placeholder(entry, node)
+            value, is_literal = text.encode(), _is_literal(node)
+            yield Entry(
+                where,
+                key,
+                SecretBytes(value),
+                is_literal=is_literal,
+                is_placeholder=not is_literal and is_placeholder(value),
+                is_setting=True,
+            )
 
     def read_document(self, document: yaml.Node) -> Iterator[Entry]:
         pending = [(document, "")]
@@ -207,19 +213,16 @@ class _Reader:
             value = _read_text(item, f"the value in {where}").encode()
             self._count(len(value))
             value = value if key in plain else _decode_base64(value, where)
-            entry = Entry(where, key, SecretBytes(value), namespace, field=key.removeprefix(prefix))
-            yield self._mark_placeholder(entry, item) if key in plain else entry
-
-    def _mark_placeholder(self, entry: Entry, node: yaml.Node) -> Entry:
-        """Return `entry` with `is_literal` and `is_placeholder` set from its text in `node`.
-
-        JSON is what other tools print of their secrets, and has no quotes that mark a literal.
-        """
-        if self._is_json or not isinstance(node, yaml.ScalarNode) or node.tag == _NULL:
-            return entry
-        if node.style == "'" or node.tag == _UNSAFE:
-            return entry._replace(is_literal=True)
-        return entry._replace(is_placeholder=is_placeholder(node.value))
+            is_literal = key in plain and _is_literal(item)
+            yield Entry(
+                where,
+                key,
+                SecretBytes(value),
+                namespace,
+                field=key.removeprefix(prefix),
+                is_literal=is_literal,
+                is_placeholder=not is_literal and is_placeholder(value),
+            )
 
     def _choose_values(self, node: yaml.Node | None, prefix: str) -> dict[str, yaml.Node]:
         is_usable = node is None or node.tag == _NULL or isinstance(node, yaml.MappingNode)
@@ -273,6 +276,10 @@ class _Reader:
 
 def _scalar(node: yaml.Node | None) -> str:
     return str(node.value) if isinstance(node, yaml.ScalarNode) else ""
+
+
+def _is_literal(node: yaml.Node) -> bool:
+    return isinstance(node, yaml.ScalarNode) and (node.style == "'" or node.tag == _UNSAFE)
 
 
 def _read_text(node: yaml.Node, what: str) -> str:

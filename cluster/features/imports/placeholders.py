@@ -1,13 +1,15 @@
 """Recognises text that stands for a value, such as `op://shop/db/password` or `{{ password }}`.
 
-People write `.env` and YAML files for a tool that replaces such text. An import does not replace
-it, so the placeholder would become the password. Single quotes say that the text is the value.
+People write files for a tool that replaces such text. An import does not replace it, so the
+placeholder would become the password. In `.env` and YAML, single quotes say that the text is the
+value.
 
 A generated password may contain `$`, braces and parentheses. So only complete forms match, with a
 name of several characters. This module does no I/O.
 """
 
 import re
+from codecs import BOM_UTF8
 from typing import Final
 
 from strongroom.cluster.features.imports.entries import Entry
@@ -38,21 +40,29 @@ def begins_with_placeholder(value: bytes) -> bool:
     return bool(_PLACEHOLDER.match(value))
 
 
-def is_placeholder(text: str) -> bool:
-    """Return whether `text` is one line with text that another tool would replace.
+def is_placeholder(value: bytes) -> bool:
+    """Return whether `value` is one line with text that another tool would replace.
 
     Several lines do not count, because a whole script or configuration file may have such syntax.
     """
-    return "\n" not in text.strip() and begins_with_placeholder(text.strip().encode())
+    line = value.removeprefix(BOM_UTF8).strip()
+    return b"\n" not in line and begins_with_placeholder(line)
 
 
 def explain_placeholder(entry: Entry) -> str:
     """Return why `entry` must not be stored if it is a placeholder, or else ""."""
     if not entry.is_placeholder:
         return ""
+    # For a directory, --raw would also leave the final line break in every other value.
+    way_on = (
+        "store this file with `strongroom secret create NAME FILE` or `strongroom secret rotate "
+        "NAME FILE`, and import again"
+        if entry.is_file
+        else "add --raw, or in .env or YAML put it in single quotes"
+    )
     # One text for all forms: to name the form would show a part of the value, or all of it.
     return (
         f"{entry.key} looks like another tool's placeholder, and not like the secret itself; write "
-        "the value that it stands for, or if it is the value, put it in single quotes or add "
-        "--raw; see docs/how-to/imports.md#placeholders"
+        f"the value that it stands for, or if it is the value, {way_on}; see "
+        "docs/how-to/imports.md#placeholders"
     )

@@ -11,11 +11,12 @@ detected later, when that name is written.
 import shlex
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from strongroom.cluster.client import output
 from strongroom.cluster.client.connection import Connection
 from strongroom.cluster.features.imports.copies import describe_copy, find_copies
-from strongroom.cluster.features.imports.entries import Entry
+from strongroom.cluster.features.imports.entries import STORE_WHOLE_FILE, Entry
 from strongroom.cluster.features.imports.entry_checks import (
     prefix_of,
     refuse_if_any,
@@ -73,8 +74,9 @@ def plan_import(
     steps += template_plan.left
     # A doubt about a value that is stored already, or is skipped, must not stop the import.
     changed = (step.entry for step in steps if step.plan in {*WRITES, Plan.REFUSE})
-    for entry in changed if not args.raw else ():
-        if reason := doubts.get(entry.key) or _explain_blank(entry) or explain_placeholder(entry):
+    for entry in changed:
+        doubt = doubts.get(entry.key) or _explain_blank(entry) or explain_placeholder(entry)
+        if reason := _explain_other_format(args, entry) or ("" if args.raw else doubt):
             replacements.refuse(entry, reason)
     replacements.refuse_outdated_copies(copies, steps)
     try:
@@ -111,6 +113,17 @@ def _read_lines(
                 line = value_lines.line_of(entry.value)
                 entries[name] = entry._replace(value=line, as_read=entry.value)
     return entries, doubts
+
+
+def _explain_other_format(args: Namespace, entry: Entry) -> str:
+    """Return an error message if `entry` may be misread because its format was guessed, or ""."""
+    if not entry.may_be_other_format or args.form or "env" in Path(args.file).name.lower():
+        return ""
+    return (
+        f"{entry.key} looks like Java properties, TOML or YAML, whose escapes and comments differ "
+        "from those of a .env file; add --from env for a .env file or --from yaml for YAML, or "
+        f"write the plain value in single quotes, or {STORE_WHOLE_FILE}"
+    )
 
 
 def _explain_blank(entry: Entry) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator
 
 from strongroom.cluster.features.imports import entries
+from strongroom.cluster.features.imports.placeholders import is_placeholder
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -16,7 +17,10 @@ def read_vault(text: str, keys: Collection[str] = ()) -> Iterator[entries.Entry]
     fields = (field for document in documents for field in _secret_fields(document))
     for number, (key, value) in enumerate(fields, 1):
         if entries.is_chosen(key, keys):
-            yield entries.Entry(f"field {number}", key, SecretBytes(_encode_value(value, number)))
+            raw = _encode_value(value, number)
+            yield entries.Entry(
+                f"field {number}", key, SecretBytes(raw), is_placeholder=is_placeholder(raw)
+            )
 
 
 def _secret_fields(document: object) -> entries.JsonObject:

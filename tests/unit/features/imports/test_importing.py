@@ -1,7 +1,8 @@
 """Tests `secret import` against a manager that fails or refuses, and checks its requests."""
 
 import json
-from base64 import b64decode
+from base64 import b64decode, b64encode
+from codecs import BOM_UTF8
 from typing import Any
 
 import pytest
@@ -100,6 +101,73 @@ def test_white_space_in_single_quotes_or_from_vault_is_a_value(run, manager, con
     fake = FakeImports(manager)
     assert run("secret", "import", "-", stdin=content).code == 0
     assert fake.list_writes() == ["/v1/imports/secrets a"]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'{"A": "op://c4n4ry/db"}',
+        b'{"lease_id": "", "data": {"A": "x${C4N4RY}"}}',
+        b'{"apiVersion": "v1", "kind": "Secret", "stringData": {"a": "<path:c4n4ry#key>"}}',
+        b"kind: Secret\ndata: {a: %s}" % b64encode(b"vault:c4n4ry/db#key\n"),
+    ],
+)
+def test_placeholder_in_any_format_replaces_no_value_without_raw(run, manager, context, content):
+    fake = FakeImports(manager, "a")
+    command = ("secret", "import", "-", "--rotate", "--detach")
+    done = run(*command, stdin=content)
+    assert (done.code, fake.list_writes()) == (1, [])
+    assert "c4n4ry" not in done.err.lower()
+    assert run(*command, "--raw", stdin=content).code == 0
+    assert run(*command, stdin=content).code == 0
+    assert fake.list_writes() == ["/v1/imports/versions a"]
+
+
+@pytest.mark.parametrize("content", [b"null\n", BOM_UTF8 + b"op://c4n4ry/db\r\n"])
+def test_placeholder_in_a_directory_is_refused(run, manager, context, tmp_path, content):
+    fake = FakeImports(manager)
+    (values := tmp_path / "values").mkdir()
+    (values / "a").write_bytes(content)
+    done = run("secret", "import", str(values))
+    assert (done.code, fake.list_writes()) == (1, [])
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        rb"a.b = se\:cret",
+        rb"A_B=se\=cret",
+        rb"A_B=caf\u00e9",
+        rb"A_B=se\\cret",
+        b"A_B=first\\\n  C=second",
+        rb"a.b=se\tcret",
+        b"a.b=tiger # 7",
+        b"a_b: se$$cret",
+        rb'a_b = "caf\u00e9"',
+    ],
+)
+def test_value_that_may_have_another_format_is_stored_only_if_the_format_is_known(
+    run, manager, context, tmp_path, content
+):
+    fake = FakeImports(manager)
+    for name in ("settings.txt", "prod.env"):
+        (tmp_path / name).write_bytes(content)
+    for source in (["-"], ["-", "--raw"], [str(tmp_path / "settings.txt")]):
+        done = run("secret", "import", *source, stdin=content)
+        assert (done.code, fake.list_writes()) == (1, [])
+        assert "--from env" in done.err
+    assert run("secret", "import", str(tmp_path / "prod.env"), "--prefix", "prod-").code == 0
+    assert run("secret", "import", "-", "--from", "env", stdin=content).code == 0
+    assert run("secret", "import", "-", stdin=content).code == 0  # unchanged
+
+
+@pytest.mark.parametrize(
+    "content",
+    [b"a.b = plain", rb"A=se\cret", b"A=se$$cret # note", rb"a.b='se\:cret'", rb'A = "x\ny"'],
+)
+def test_piped_dotenv_needs_no_flag(run, manager, context, content):
+    FakeImports(manager)
+    assert run("secret", "import", "-", stdin=content).code == 0
 
 
 def test_empty_file_is_left_out_only_if_it_has_no_secret(run, manager, context, tmp_path):

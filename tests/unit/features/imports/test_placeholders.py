@@ -3,7 +3,6 @@
 import json
 import random
 import string
-from base64 import b64encode
 
 import pytest
 
@@ -81,16 +80,13 @@ def test_password_or_script_with_dollars_and_braces_is_no_placeholder(value):
 
 def test_random_passwords_are_no_placeholders():
     draw = random.Random(0)
-    signs = string.ascii_letters + string.digits + string.punctuation
-    assert not any(is_placeholder("".join(draw.choices(signs, k=24))) for _ in range(50_000))
+    signs = (string.ascii_letters + string.digits + string.punctuation).encode()
+    assert not any(is_placeholder(bytes(draw.choices(signs, k=24))) for _ in range(50_000))
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        '{"A": "op://shop/db"}',
-        '{"data": {"A": "x${NAME}"}}',
-        f"kind: Secret\ndata: {{a: {b64encode(b'{{ name }}').decode()}}}",
         'A="{{ name }}\nmore"',
         "A=tiger #7 lily",
         r"A=-----BEGIN X-----\nQQ\n-----END X-----",
