@@ -145,12 +145,14 @@ def _authenticate_operator(caller: Caller, view: View, address: str) -> Principa
 
 
 def has_lost_provider(view: View, operator: OperatorRecord) -> bool:
-    """Return whether `operator` signed on, and the identity provider has since been removed.
+    """Return whether `operator` signed on, at a provider that has since been removed or replaced.
 
-    `sign-on rm` also rewrites the records of these operators, but that takes many transactions. A
-    provider that awaits admission or is damaged does not count as removed.
+    `sign-on rm` and `sign-on set` also rewrite the records of these operators, but that takes many
+    transactions. A provider that awaits admission or is damaged does not count as removed.
     """
-    return operator.person is not None and not (view.sign_on.rows or view.sign_on.has_damage)
+    if operator.person is None or view.sign_on.has_damage:
+        return False
+    return all(stored.record.issuer != operator.person.issuer for stored in view.sign_on.intact())
 
 
 def operator_rights(

@@ -36,7 +36,7 @@ def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
 
 
 def list_logouts(view: View) -> list[Step]:
-    """Return the writes that end the logins, and the tokens, that a removed provider gave."""
+    """Return the writes that end the logins, and the tokens, that a former provider gave."""
     return [
         Replace(stored, token_creators.without_access(stored.record))
         for stored in _list_people(view)
@@ -64,7 +64,7 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
             f"operators; before they log in, {_advise_hand_over('NAME')}: {_join(names)}"
         )
     if before is not None and (before.directory is None) != (after.directory is None):
-        warnings += _warn_of_other_kind(view, people)
+        warnings += _warn_of_other_kind(view)
     if before is not None:
         dropped: dict[str, object] = {
             "--client-secret-file": before.client_secret and not after.client_secret,
@@ -156,13 +156,8 @@ def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord)
         )
 
 
-def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:
+def _warn_of_other_kind(view: View) -> Iterator[str]:
     """Yield the warnings for switching sign-on between LDAP and OpenID Connect."""
-    if any(operator.serials for operator in people):
-        yield (
-            "earlier logins stay valid until they expire, and no directory check ends them; if "
-            "somebody leaves before that, run `strongroom operator rm NAME`"
-        )
     if teams := [team.record.id for team in view.teams.intact() if team.record.groups]:
         yield (
             "a directory and a provider usually name groups differently; replace those of these "

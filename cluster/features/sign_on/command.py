@@ -37,7 +37,8 @@ def add_commands(parser: Parser) -> None:
         description="With --issuer, the provider must support OpenID Connect. Register a client "
         "with it, with PKCE and the redirect URI http://127.0.0.1/signed-on on any port. With "
         "--ldap, give --preset, --base and --reader, and name groups by their distinguished "
-        "names. All settings are replaced: repeat those that are to stay.",
+        "names. All settings are replaced: repeat those that are to stay. Another provider ends "
+        "all logins, also yours, unless you have a certificate of your own.",
     )
     kind = connected.add_mutually_exclusive_group(required=True)
     kind.add_argument("--issuer", metavar="URL", help="the provider's issuer URL (https)")

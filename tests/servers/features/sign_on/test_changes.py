@@ -23,15 +23,13 @@ async def directory(cluster, tmp_path):
 async def test_moving_an_operator_from_ldap_to_oidc_requires_specifying_the_oidc_subject(
     cluster, directory
 ):
-    login = await directory.login("bob")
+    await directory.login("bob")
     warnings = await cluster.connect()
     assert any("--subject" in warning and warning.endswith(": bob") for warning in warnings)
     with pytest.raises(Conflict, match=r"--subject.*--name-claim"):
         await cluster.sign_on.admit(cluster.context(), "bob")
-    assert directory.get_access(login) == {"web"}
     await cluster.sign_on.admit(cluster.context(), "bob", subject="7")
     assert (await cluster.login("bob", sub="7"))["name"] == "bob"
-    assert directory.get_access(login) is None
 
 
 async def test_operator_moved_from_ldap_to_oidc_is_matched_to_their_account_by_user_name(
@@ -44,16 +42,17 @@ async def test_operator_moved_from_ldap_to_oidc_is_matched_to_their_account_by_u
     assert (await cluster.login("robert", preferred_username="bob"))["name"] == "bob"
 
 
-async def test_switching_between_ldap_and_oidc_warns_that_earlier_logins_stay_valid(
+async def test_switching_between_ldap_and_oidc_ends_the_logins_and_warns_of_groups(
     cluster, directory
 ):
-    await directory.login("bob")
+    login = await directory.login("bob")
     assert (await directory.connect())["warnings"] == []
+    assert directory.get_access(login) == {"web"}
     for warnings in (await cluster.connect(), (await directory.connect())["warnings"]):
-        *_, logins, groups = warnings
-        assert "earlier logins stay valid" in logins
+        *_, groups = warnings
         assert "team update" in groups
         assert groups.endswith(": web") is True
+    assert directory.get_access(login) is None
 
 
 async def test_status_still_reports_a_deleted_ldap_user_after_switching_to_oidc(cluster, directory):

@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretText
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from strongroom.cluster.store.steps import Remove, Write
+from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
 from tests.harness.servers.id_tokens import (
     generate_signer,
@@ -246,6 +246,38 @@ async def test_removing_the_provider_ends_all_logins_and_their_tokens_for_good(
     assert_all_ended()
     assert (await sign_on_with_token(cluster, "p0")).created_at == people[0].created_at
     assert count_tokens(cluster) == 1
+
+
+@pytest.mark.threat("T-233")
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_replacing_the_provider_ends_its_logins_and_their_tokens_for_good(
+    cluster: ProviderCluster, is_interrupted: bool
+) -> None:
+    await cluster.connect(admin_group="root")
+    people = [await sign_on_with_token(cluster, f"p{n}") for n in range(OPERATORS_PER_WRITE + 2)]
+    await cluster.connect(admin_group="root", client_id="other", ttl_s=600.0)
+    caller = authenticate(cluster, people[0])
+    assert count_tokens(cluster) == len(people)
+
+    def assert_all_ended() -> None:
+        assert count_tokens(cluster) == 0
+        for operator in people:
+            with pytest.raises(Unauthenticated):
+                authenticate(cluster, operator)
+
+    store, former = cluster.parts.store, cluster.provider.issuer
+    cluster.provider.issuer += "/new"
+    new = cluster.provider.record(admin_group="root")
+    if is_interrupted:  # after its first transaction
+        await store.commit(Write((Replace(store.view.sign_on[SIGN_ON_ID], new),)))
+    else:
+        await cluster.sign_on.set(cluster.context(caller), new)
+        assert not any(cluster.get_operator(operator.id).serials for operator in people)
+    assert_all_ended()
+    cluster.provider.issuer = former
+    await cluster.connect(admin_group="root")
+    assert_all_ended()
+    assert (await sign_on_with_token(cluster, "p0")).created_at == people[0].created_at
 
 
 @pytest.mark.control("T-233", without="cluster/control/callers.py::has_lost_provider")
