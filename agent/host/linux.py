@@ -19,12 +19,10 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-try:
-    import _socket  # `socket` takes long to import, and `exec` imports this module
-except ImportError:
-    import socket as _socket  # type: ignore[no-redef]  # the public module has the same names
+if TYPE_CHECKING:
+    import socket
 
 TMPFS_MAGIC = 0x01021994
 
@@ -303,13 +301,15 @@ def clock_is_synchronised() -> bool:
     return _checked(_libc.adjtimex(buffer), "adjtimex") != _TIME_ERROR
 
 
-def peer_pidfd(connection: _socket.socket) -> int | None:
+def peer_pidfd(connection: "socket.socket") -> int | None:
     """Return a pidfd of the process that connected to a unix socket; None before Linux 6.5.
 
     Raises ProcessLookupError if that process has ended and was reaped.
     """
+    import socket  # noqa: PLC0415  # `exec` imports this module, but starts faster without that one
+
     try:
-        return connection.getsockopt(_socket.SOL_SOCKET, _SO_PEERPIDFD)
+        return connection.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
     except OSError as error:
         if error.errno == errno.ENOPROTOOPT:
             return None

@@ -8,17 +8,13 @@ Source: sd_notify(3).
 
 import os
 import re
+import socket
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from strongroom.agent.programs.launch import PRIVATE_DIRECTORY, Launch
-
-try:
-    import _socket  # `socket` takes long to import
-except ImportError:
-    import socket as _socket  # type: ignore[no-redef]  # the public module has the same names
 
 _SOCKET: Final = Path(PRIVATE_DIRECTORY, "notify.sock")
 _RELAYED: Final = re.compile(
@@ -53,7 +49,7 @@ class NotifyRelay:
         # After STOPPING=1 systemd would end the unit in the middle of a restart.
         self._withheld = {b"STOPPING=1"} if launch.is_restartable else set()
         self._note_ready = launch.note_ready
-        self.socket = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.socket.bind(str(_SOCKET))
         _SOCKET.chmod(0o600)
         os.chown(_SOCKET, launch.uid, launch.gid)
@@ -70,7 +66,7 @@ class NotifyRelay:
         """
         with suppress(OSError):
             for _ in range(_BATCH):
-                message = self.socket.recv(_MESSAGE_BYTES, _socket.MSG_DONTWAIT)
+                message = self.socket.recv(_MESSAGE_BYTES, socket.MSG_DONTWAIT)
                 if lines := [line for line in select_lines(message) if line not in self._withheld]:
                     if b"READY=1" in lines:
                         self._note_ready()
@@ -90,7 +86,7 @@ def _has_watchdog(inherited: Mapping[str, str]) -> bool:
 
 
 def _send(address: str, message: bytes) -> None:
-    with closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as systemd:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.settimeout(_SEND_TIMEOUT_S)
         systemd.connect("\0" + address[1:] if address.startswith("@") else address)
         systemd.send(message)

@@ -6,6 +6,7 @@ user cannot write. Also, new files are owned by the user.
 
 import os
 import pwd
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -13,12 +14,7 @@ from typing import Final
 
 from strongroom.cluster.protocol.errors import Conflict
 
-try:
-    from _thread import RLock  # importing `threading` would slow every command
-except ImportError:
-    from threading import RLock
-
-_IDS_LOCK: Final = RLock()
+_IDS_LOCK: Final = threading.RLock()
 """Serialises changes of the effective uid and gids, which all threads of a process share."""
 
 

@@ -12,16 +12,13 @@ DOCUMENTED = {"_asdict", "_exit", "_fields", "_replace"}
 FALLS_BACK = {
     # place: what happens without the name. tests/unit/cli/test_main_private_names.py runs that.
     "agent/cli/verbs.py: _actions": "no flag is suggested",
-    "agent/host/linux.py: _socket": "`socket` is imported",
-    "agent/programs/notify_relay.py: _socket": "`socket` is imported",
-    "agent/programs/restart.py: _blake2": "`hashlib` is imported",
-    "cluster/client/caller.py: _thread": "`threading` is imported",
-    "agent/workload/call.py: _socket": "`socket` is imported",
     "cluster/cli/shared/arguments.py: _actions": "no flag is suggested, and no name completed",
     "cluster/cli/shared/arguments.py: _check_value": "argparse refuses it; `error` omits the word",
     "cluster/cli/shared/help_pages.py: _action_groups": "the flags stay in argparse's order",
     "cluster/cli/shared/help_pages.py: _group_actions": "the flags stay in argparse's order",
 }
+REQUIRED = {"agent/workload/call.py: _socket"}
+"""`get` needs this name, because importing `socket` would take longer than its request."""
 
 
 def is_private(name):
@@ -104,8 +101,9 @@ def test_private_apis_of_other_packages_are_used_only_if_allowlisted(root, modul
         for path in (root / "lab").rglob("*.py")
     }
     found = find_foreign_names({**modules, **lab})
-    assert found - set(FALLS_BACK) == set(), "use a public name, or fall back and list it"
-    assert set(FALLS_BACK) - found == set(), "no longer used: take it off the list"
+    listed = {*FALLS_BACK, *REQUIRED}
+    assert found - listed == set(), "use a public name, or fall back and list it"
+    assert listed - found == set(), "no longer used: take it off the list"
 
 
 def test_every_form_of_private_name_access_is_detected():

@@ -1,6 +1,4 @@
-"""The commands keep working if a future Python renames argparse's private attributes or the
-`_socket` module.
-"""
+"""The commands keep working if a future Python renames argparse's private attributes."""
 
 import argparse
 import os
@@ -12,9 +10,7 @@ from pathlib import Path
 import pytest
 
 START = """
-import ssl, sys
-sys.modules["_socket"] = None
-import argparse
+import argparse, sys
 assert not hasattr(argparse.ArgumentParser(), "_actions")
 from strongroom.{package}.cli.main import main
 sys.exit(main())
@@ -35,23 +31,6 @@ def run(tmp_path, home):
         )  # fmt: skip
 
     return run
-
-
-@pytest.mark.parametrize(
-    ("module", "private", "name"),
-    [
-        ("cluster.client.caller", "_thread", "RLock"),
-        ("agent.programs.restart", "_blake2", "blake2b"),
-    ],
-)
-def test_strongroom_modules_still_work_if_a_private_stdlib_module_is_missing(module, private, name):
-    lines = [
-        f"import hashlib, importlib, sys, threading, strongroom.{module} as module",
-        f"del module.{name}",
-        f"sys.modules['{private}'] = None",
-        f"importlib.reload(module).{name}()",
-    ]
-    subprocess.run([sys.executable, "-c", "; ".join(lines)], check=True)
 
 
 def test_command_runs_if_private_attributes_of_argparse_are_renamed(run):
