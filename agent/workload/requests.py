@@ -3,7 +3,7 @@
 HTTP has two parsers. httptools handles the common case: a GET that arrives in one read and has no
 body. Everything else goes to h11.
 
-Neither parser is enough alone. h11 takes longer than all the other work of serving a secret.
+Neither parser is enough alone. h11 nearly doubles the cost of a read (docs/design/dependencies.md).
 httptools rejects Vault's LIST method, and lines that end without CR.
 
 A request's body is read completely and discarded, so that it is never mistaken for the next
