@@ -37,7 +37,7 @@ _strongroom() {
     local current=${COMP_WORDS[COMP_CWORD]} program=${COMP_WORDS[0]/#\~/$HOME} hidden='-*'
     [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
     [[ $current == = ]] && current=
-    [[ $current == -* ]] && hidden=
+    [[ $current == -* ]] && hidden='' previous=''
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done
@@ -62,6 +62,7 @@ _strongroom_complete() {
         (( ${+_strongroom_words[$path_ $word]} )) && path_+=" $word"
     done
     [[ $current == --*=* ]] && previous=${current%%=*} lead=$previous= current=${current#*=}
+    [[ $current == -* && -z $lead ]] && previous=
     if [[ $previous == --(context|service) ||
         $path_ == "strongroom "(secret|config|service|node|team)" "* && $current != -* &&
         -z ${_strongroom_choices[$path_ $previous]} ]]; then
@@ -93,10 +94,10 @@ function __strongroom_complete
     set -l previous $words[-1]
     set -l lead (string match -r -- '^--[^=]+=' "$current")
     and set previous (string trim -r -c = -- $lead)
-    if set -l choices (__strongroom_choices "$path $previous")
-        string join \n -- "$lead"$choices
-    else if string match -qr -- '^-[^=]*$' "$current"
+    if string match -qr -- '^-[^=]*$' "$current"
         __strongroom_words $path
+    else if set -l choices (__strongroom_choices "$path $previous")
+        string join \n -- "$lead"$choices
     else if contains -- $previous --context --service
         or string match -qr '^strongroom (secret|config|service|node|team) ' -- $path
         set -l program (string replace -r '^~' $HOME -- $words[1] |

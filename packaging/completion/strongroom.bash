@@ -343,7 +343,7 @@ _strongroom() {
     local current=${COMP_WORDS[COMP_CWORD]} program=${COMP_WORDS[0]/#\~/$HOME} hidden='-*'
     [[ $previous == = ]] && previous=${COMP_WORDS[COMP_CWORD-2]}
     [[ $current == = ]] && current=
-    [[ $current == -* ]] && hidden=
+    [[ $current == -* ]] && hidden='' previous=''
     for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
         [[ -n ${_strongroom_words["$path $word"]+known} ]] && path+=" $word"
     done

@@ -36,6 +36,8 @@ TRIED = [
     ("strongroom lab task --h", {"--hint"}, {"stolen-node"}),
     ("strongroom lab --scenario ''", {"tour", "failover"}, {"task", "--auto"}),
     ("strongroom completion ''", {"bash", "zsh", "fish"}, {"--names"}),
+    # The value of --generate is optional.
+    ("strongroom secret create db --generate --l", {"--label"}, {"hex"}),
     # A name that somebody gave is no command.
     ("strongroom secret inspect secret --f", {"--format"}, {"create"}),
 ]
