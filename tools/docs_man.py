@@ -1,25 +1,28 @@
-"""Generates the man pages of `strongroom` and `strongroom-agent` from their argument parsers.
+"""Generates the man pages of `strongroom` and `strongroom-agent` with argparse-manpage.
 
-Each top-level command of `strongroom`, such as `secret`, gets its own page.
+Each top-level command of `strongroom`, such as `secret`, gets its own page. The library lays out
+the commands and flags. This module adds what a parser does not hold: examples and exit codes.
 
 Sources: man-pages(7), groff_man(7).
 """
 
 import argparse
-from collections.abc import Callable, Iterator
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from unittest import mock
 
+from argparse_manpage.manpage import Manpage
+
+from strongroom.agent.cli.verbs import VERBS, load_verb
 from strongroom.cluster.cli.main import COMMANDS, command_module
 from strongroom.cluster.cli.shared.arguments import Parser
 from tools.docs_commands import (
     AGENT_EXIT_CODES,
     EXIT_CODES,
     actions_of,
-    agent_parsers,
     describe,
     leaves,
-    meaning_of,
-    named,
-    positional,
     sentence,
     usage,
 )
@@ -28,6 +31,8 @@ from tools.docs_examples import load_examples
 DIRECTORY = "packaging/man"
 SUMMARY = "delivers each secret only to the nodes and services that need it"
 AGENT_SUMMARY = "delivers a cluster's secrets to the services on this node"
+_PLAIN_TEXT = {"COLUMNS": "10000", "PYTHON_COLORS": "0"}
+"""Stops argparse's colours and wrapping. A wrapped line could begin with a dot, like a macro."""
 
 
 def pages() -> dict[str, Callable[[], str]]:
@@ -37,99 +42,85 @@ def pages() -> dict[str, Callable[[], str]]:
         f"{DIRECTORY}/strongroom-agent.1": agent_page,
     }
     for name in COMMANDS:
-        found[f"{DIRECTORY}/strongroom-{name}.1"] = lambda name=name: noun_page(name)  # type: ignore[misc]  # bound now, not at the call
+        found[f"{DIRECTORY}/strongroom-{name}.1"] = partial(noun_page, name)
     return found
 
 
 def overview() -> str:
     """Return the roff source of the man page strongroom(1)."""
-    lines = [*_head("strongroom", SUMMARY), ".SH SYNOPSIS", ".B strongroom", "COMMAND [ARGUMENTS]"]
-    lines += [".SH DESCRIPTION", _text("Each command has a manual page of its own.")]
-    for name, summary in COMMANDS.items():
-        lines += [".TP", f".BR strongroom\\-{_text(name)} (1)", _text(sentence(summary))]
-    lines += [
-        ".SH FILES",
-        ".TP",
-        ".I $XDG_CONFIG_HOME/strongroom",
-        _text("Contexts: which clusters these commands talk to, and as whom."),
-        ".SH ENVIRONMENT",
-        ".TP",
-        ".B STRONGROOM_CONTEXT",
-        "The context to use.",
-    ]
-    codes = {int(code): text for code, text in EXIT_CODES.items()}
-    return _page([*lines, *_codes(codes), ".SH SEE ALSO", ".BR strongroom\\-agent (1)"])
+    parser = argparse.ArgumentParser(
+        "strongroom", "%(prog)s COMMAND [ARGUMENTS]", "Each command has a manual page of its own."
+    )
+    commands = {f"strongroom-{name}(1)": sentence(summary) for name, summary in COMMANDS.items()}
+    contexts = "Contexts: which clusters these commands talk to, and as whom."
+    sections = {
+        "commands": _list_terms(commands),
+        "files": _list_terms({"$XDG_CONFIG_HOME/strongroom": contexts}),
+        "environment": _list_terms({"STRONGROOM_CONTEXT": "The context to use."}),
+        "exit status": _list_terms({f"{code:d}": text for code, text in EXIT_CODES.items()}),
+        "see also": ".BR strongroom\\-agent (1)",
+    }
+    return _render(parser, SUMMARY, sections)
 
 
 def noun_page(name: str) -> str:
-    """Return the man page for one top-level command ("noun"), such as `secret` or `node`.
-
-    The page also covers all subcommands.
-    """
-    summary = COMMANDS[name]
+    """Return the man page for a top-level command, such as `secret`, with its subcommands."""
     parser = Parser(f"strongroom {name}")
     command_module(name).add_commands(parser)
-    lines = [*_head(f"strongroom-{name}", summary), *_commands(list(leaves(parser, summary)))]
-    return _page([*lines, ".SH SEE ALSO", ".BR strongroom (1)"])
+    return _render_commands(parser, COMMANDS[name], {})
 
 
 def agent_page() -> str:
     """Return the roff source of the man page strongroom-agent(1)."""
-    lines = [*_head("strongroom-agent", AGENT_SUMMARY), *_commands(list(agent_parsers()))]
-    return _page([*lines, *_codes(AGENT_EXIT_CODES), ".SH SEE ALSO", ".BR strongroom (1)"])
+    parser = argparse.ArgumentParser("strongroom-agent")
+    verbs = parser.add_subparsers(title="commands", required=True)
+    for name, summary in VERBS.items():
+        load_verb(name).add_arguments(verbs.add_parser(name, help=summary))
+    codes = _list_terms({f"{code:d}": text for code, text in AGENT_EXIT_CODES.items()})
+    return _render_commands(parser, AGENT_SUMMARY, {"exit status": codes})
 
 
-def _head(name: str, summary: str) -> list[str]:
-    return [
-        '.\\" Written by `make docs` from the parsers; do not edit.',
-        f'.TH "{name.upper()}" "1" "" "Strongroom" "Strongroom manual"',
-        ".ad l",
-        ".SH NAME",
-        f"{_text(name)} \\- {_text(summary)}",
-    ]
+def _render_commands(
+    parser: argparse.ArgumentParser, summary: str, sections: Mapping[str, str]
+) -> str:
+    """Return a page whose synopsis lists every command of `parser`, and that has their examples."""
+    synopsis = []
+    for command, help_text in list(leaves(parser, summary)):
+        command.usage = usage(command.prog, actions_of(command))
+        synopsis.append(f".B {_escape(command.usage)}")
+        # The library prints the summary itself, but not the epilog of a subcommand.
+        _summary, *paragraphs = describe(command, help_text)
+        paragraphs += [
+            f"Example. {purpose}:\n.RS 2\n.EX\n{script}\n.EE\n.RE"
+            for purpose, script in load_examples().get(command.prog, ())
+        ]
+        command.description, command.epilog = "\n\n".join(paragraphs), None
+    added = {"synopsis": "\n.br\n".join(synopsis), **sections, "see also": ".BR strongroom (1)"}
+    return _render(parser, summary, added)
 
 
-def _commands(found: list[tuple[argparse.ArgumentParser, str]]) -> Iterator[str]:
-    yield ".SH SYNOPSIS"
-    for parser, _help in found:
-        yield f".B {_text(usage(parser.prog, actions_of(parser)))}"
-        yield ".br"
-    yield ".SH DESCRIPTION"
-    for parser, help_text in found:
-        yield f'.SS "{_text(parser.prog)}"'
-        for paragraph in describe(parser, help_text):
-            yield from (".PP", _text(paragraph))
-        for action in actions_of(parser):
-            yield ".TP"
-            yield f".B {_text(named(action) or positional(action))}"
-            yield _text(meaning_of(action)) or "\\&"
-        for purpose, script in load_examples().get(parser.prog, ()):
-            yield from (".PP", _text(f"Example. {purpose}:"), ".RS 2", ".EX")
-            yield from map(_code, script.splitlines())
-            yield from (".EE", ".RE")
+def _render(parser: argparse.ArgumentParser, summary: str, sections: Mapping[str, str]) -> str:
+    """Return the roff source of a page. `sections` maps additional headings to their source."""
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
+    with mock.patch.dict(os.environ, _PLAIN_TEXT):
+        page = Manpage(parser, format="single-commands-section")
+        page.prog, page.description = parser.prog.replace(" ", "-"), summary
+        page.date, page.source, page.manual = "", "Strongroom", "Strongroom manual"
+        for heading, content in sections.items():
+            page.add_section(heading, "=", content)
+        source = str(page)
+    # Otherwise groff may print typographic quotes and tildes, which a shell does not understand.
+    title, _, body = source.replace("'", "\\(aq").replace("~", "\\(ti").partition("\n")
+    return f'.\\" Written by `make docs` from the parsers; do not edit.\n{title}\n.ad l\n{body}'
 
 
-def _code(line: str) -> str:
-    """Escape a shell line, keeping its indentation and its ASCII quotes and tildes."""
-    indentation = line.removesuffix(line.lstrip())
-    return indentation + _text(line).replace("'", "\\(aq").replace("~", "\\(ti")
+def _list_terms(meanings: Mapping[str, str]) -> str:
+    return "\n".join(
+        f".TP\n.B {_escape(term)}\n{_escape(meaning.replace('`', ''))}"
+        for term, meaning in meanings.items()
+    )
 
 
-def _codes(codes: dict[int, str]) -> Iterator[str]:
-    yield ".SH EXIT STATUS"
-    for code, meaning in codes.items():
-        yield from (".TP", f".B {int(code)}", _text(meaning.replace("`", "")))
-
-
-def _text(text: str) -> str:
-    """Escape `text` so that roff prints it literally.
-
-    Backslashes, quotes and a leading dot lose their special meaning. Hyphens stay ASCII hyphens, so
-    that flags can be copied from the man page.
-    """
-    escaped = " ".join(text.split()).replace("\\", "\\e").replace("-", "\\-").replace('"', "\\(dq")
-    return f"\\&{escaped}" if escaped.startswith((".", "'")) else escaped
-
-
-def _page(lines: list[str]) -> str:
-    return "\n".join([*lines, ""])
+def _escape(text: str) -> str:
+    """Keep hyphens as ASCII hyphens, so that flags can be copied from the page."""
+    return text.replace("-", "\\-")

@@ -105,7 +105,8 @@ if [[ $scope == lab ]]; then
     pip_install --require-hashes --no-deps -r "$venv/lab.lock"
 else
     say "installing the locked dependencies"
-    pip_install --require-hashes --no-deps -r "$lock"
+    # argparse-manpage has no wheel. The constraint pins the tools that build it, with their hashes.
+    PIP_BUILD_CONSTRAINT=$lock pip_install --require-hashes --no-deps -r "$lock"
     # The lab compiles the few modules that it imports. Tests also run them under uids that cannot write bytecode.
     "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true
 fi

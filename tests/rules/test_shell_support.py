@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
+from tools import docs_man
 from tools.docs_commands import commands
+from tools.docs_examples import load_examples
 
 BASH = """
 source '{file}'
@@ -190,7 +192,22 @@ def test_every_command_has_a_manual_page(root: Path) -> None:
         program, noun = command.split()[:2]
         page = program if program == "strongroom-agent" else f"{program}-{noun}"
         text = (root / "packaging" / "man" / f"{page}.1").read_text()
-        assert f'.SS "{command}"'.replace("-", "\\-") in text, command
+        assert f".B {command} ".replace("-", "\\-") in text.replace("\n", " "), command
+
+
+@pytest.mark.skipif(shutil.which("groff") is None, reason="no groff")
+def test_man_pages_show_every_example_exactly_as_it_is_typed(root: Path) -> None:
+    pages = sorted((root / "packaging" / "man").glob("*.1"))
+    shown = subprocess.check_output(["groff", "-man", "-Tutf8", "-P-cbou", *pages], text=True)
+    scripts = [script for examples in load_examples().values() for _, script in examples]
+    typed = {line.strip() for script in scripts for line in script.splitlines()}
+    assert typed - {line.strip() for line in shown.splitlines()} == set()
+
+
+def test_man_page_does_not_depend_on_the_terminal(root: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setenv("COLUMNS", "30")
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    assert docs_man.noun_page("lab") == (root / "packaging/man/strongroom-lab.1").read_text()
 
 
 @pytest.mark.skipif(shutil.which("groff") is None, reason="no groff")
