@@ -191,7 +191,7 @@ def hide_spellings(flag: argparse.Action) -> None:
 
     This reaches help, errors, man pages and completion. tools/other_spellings.py lists the others.
     """
-    del flag.option_strings[1:]
+    flag.option_strings = flag.option_strings[:1]
 
 
 def _is_flag(word: str) -> bool:
