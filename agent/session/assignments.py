@@ -104,7 +104,9 @@ def plan(
     because the agent owns the files there.
     """
     wanted = {service.service_id: service for service in desired}
-    refused = {i: fault for i, service in wanted.items() if (fault := find_fault(service))}
+    # What is mounted has been validated before.
+    changed = {i: s for i, s in wanted.items() if s.fault or s != mounted.get(i)}
+    refused = {i: fault for i, service in changed.items() if (fault := find_fault(service))}
     # A refused service keeps its old name and uid, which can conflict with another service: repeat
     # until there is no new conflict.
     while clashes := _find_clashes(wanted, mounted, refused, share_uid=share_uid):

@@ -25,7 +25,7 @@ import msgspec
 from strongroom.agent.session.assignments import share_inserts, version_key
 from strongroom.agent.session.detached import select_remaining
 from strongroom.agent.session.effects import Apply
-from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed, has_lease
+from strongroom.agent.session.lapsed import LapsedFiles, as_lapsed
 from strongroom.agent.session.retained import (
     list_files,
     with_former_task_files,
@@ -71,7 +71,7 @@ class AssignmentState:
         self.highest = highest
         """The highest store revision that this node has ever accepted from a manager."""
         self.desired: Mapping[str, wire.ServiceAssignment] = {s.service_id: s for s in mounted}
-        self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
+        self._mounted = {i: service.versions for i, service in self.desired.items()}
         self._in_place = dict(self.desired)
         """The last successfully applied assignment of each service, by service id.
 
@@ -177,8 +177,11 @@ class AssignmentState:
         Suspended services need no values. Nor do files whose lease has expired, for which `covers`
         returns False.
         """
-        active = (service for service in services if not self._find_suspension(service))
-        return not version_keys(under_lease(active, covers)) <= set(self.held())
+        active = under_lease((s for s in services if not self._find_suspension(s)), covers)
+        missing = self._list_unmounted(active)
+        if self.unreadable:
+            missing |= self.unreadable & version_keys(active)
+        return not missing <= self._staged.values.keys()
 
     def accept(
         self,
@@ -214,7 +217,9 @@ class AssignmentState:
         out.
         """
         services = (
-            msgspec.structs.replace(service, fault=self._find_suspension(service))
+            msgspec.structs.replace(service, fault=fault)
+            if (fault := self._find_suspension(service))
+            else service
             for service in self.desired.values()
         )
         values = dict(self._staged.values)
@@ -236,15 +241,15 @@ class AssignmentState:
             self._request_ids = ()
         self._mounted = {r.service_id: frozenset(r.mounted) for r in results if r.mounted}
         self._note_in_place(results)
-        mounted = frozenset[wire.VersionKey]().union(*self._mounted.values())
-        self._drop_values(keep=version_keys(self.desired.values()) - mounted)
+        unmounted = self._list_unmounted(self.desired.values())
+        self._drop_values(keep=unmounted)
         for result in results:
             if result.service_id in lasting and result.service_id in self.desired:
                 self._failed[result.service_id] = self.desired[result.service_id], result.error
         active = (
             service for service in self.desired.values() if not self._find_suspension(service)
         )
-        self._staged.set_aside(version_keys(self.desired.values()) - version_keys(active) - mounted)
+        self._staged.set_aside(unmounted - self._list_unmounted(active))
 
     def may_heal(self, service_id: str) -> bool:
         """Return whether a failed service may succeed on a retry with the same assignment."""
@@ -282,7 +287,7 @@ class AssignmentState:
             if sizes[service_id] <= left:
                 left -= sizes[service_id]
                 self._retries[service_id] = self._retries.get(service_id, 0) + 1
-                self._staged.want_again(version_keys((self.desired[service_id],)))
+                self._staged.want_again(self.desired[service_id].versions)
 
     def uncovered(self, covers: Covers) -> frozenset[tuple[str, str]]:
         """Return (service id, file name) for each file that a valid lease no longer covers."""
@@ -302,14 +307,14 @@ class AssignmentState:
         remaining = under_lease(lapsed, covers)
         for before, service in zip(lapsed, remaining, strict=True):
             mounted = self._mounted.pop(service.service_id, frozenset())
-            ended = version_keys((before,)) - version_keys((service,))
+            ended = before.versions - service.versions
             self._mounted[service.service_id] = mounted - ended
         self._drop_values(keep=version_keys(under_lease(self.desired.values(), covers)))
         return remaining
 
     def note_mounted(self, services: Iterable[wire.ServiceAssignment]) -> None:
         """Record the files that these services have in their mounts now."""
-        self._mounted |= {service.service_id: version_keys((service,)) for service in services}
+        self._mounted |= {service.service_id: service.versions for service in services}
 
     def shortest_lease_s(self) -> float:
         """Return the shortest lease that any file specifies, or infinity if none does."""
@@ -351,9 +356,18 @@ class AssignmentState:
         return msgspec.structs.replace(service, files=files)
 
     def _list_lapsed(self, service_id: str) -> tuple[wire.FileSpec, ...]:
-        keys = self._mounted.get(service_id, frozenset())
-        leased = filter(has_lease, self._in_place[service_id].files)
+        service, keys = self._in_place[service_id], self._mounted.get(service_id, frozenset())
+        leased = filter(wire.has_lease, service.files if service.has_leases else ())
         return tuple(as_lapsed(file) for file in leased if version_key(file) not in keys)
+
+    def _list_unmounted(
+        self, services: Iterable[wire.ServiceAssignment]
+    ) -> frozenset[wire.VersionKey]:
+        """Return the versions that `services` refer to, and that are in no service's mount."""
+        # Most services have all their versions in their own mount.
+        outdated = (s for s in services if s.versions != self._mounted.get(s.service_id))
+        keys = version_keys(outdated)
+        return keys.difference(*(keys & mounted for mounted in self._mounted.values()))
 
     def _drop_values(self, keep: frozenset[wire.VersionKey]) -> None:
         self._staged.keep_only(keep)
@@ -403,24 +417,29 @@ class AssignmentState:
         )
 
     def _unmounted_bytes(self, service: wire.ServiceAssignment) -> int:
-        return sum(map(self._staged.size_of, version_keys((service,))))
+        return sum(map(self._staged.size_of, service.versions))
 
 
 def _with_leases(services: Iterable[wire.ServiceAssignment]) -> tuple[wire.ServiceAssignment, ...]:
     """Return the services that have at least one file with a lease."""
-    return tuple(service for service in services if any(map(has_lease, service.files)))
+    return tuple(service for service in services if service.has_leases)
 
 
 def version_keys(services: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:
     """Return the versions that `services` refer to."""
-    return frozenset(version_key(file) for service in services for file in service.files)
+    return frozenset[wire.VersionKey]().union(*(service.versions for service in services))
 
 
 def under_lease(
     services: Iterable[wire.ServiceAssignment], covers: Covers
 ) -> tuple[wire.ServiceAssignment, ...]:
-    """Return copies of `services` without the files whose lease has expired."""
-    return tuple(msgspec.structs.replace(s, files=tuple(filter(covers, s.files))) for s in services)
+    """Return `services` without the files whose lease has expired."""
+    return tuple(
+        msgspec.structs.replace(service, files=tuple(filter(covers, service.files)))
+        if service.has_leases and not all(map(covers, service.files))
+        else service
+        for service in services
+    )
 
 
 def _incarnation(revision: wire.RevisionPair) -> Incarnation:

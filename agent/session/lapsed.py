@@ -25,13 +25,6 @@ LapsedFiles = dict[str, tuple[FileSpec, ...]]
 """The files whose lease has ended, by service id."""
 
 
-def has_lease(file: FileSpec) -> bool:
-    """Return whether `file` has a lease, or is a template that includes a leased secret."""
-    return file.wipe_on_lease_loss or any(
-        insert.wipe_on_lease_loss for insert in file.template or ()
-    )
-
-
 def as_lapsed[Source: (FileSpec, Inserted)](source: Source) -> Source:
     """Return a copy of `source` with a lease of zero seconds, so that it is never mounted.
 

@@ -16,7 +16,7 @@ The agent writes the files and sends an acknowledgement (*ack*), which is noted 
 The other modules can wait for a second reading. They are grouped here by subject:
 
     adapting to an agent   node_assignments, which applies capacity, confined_files and signing
-    large deliveries       rounds, batcher, ack_groups
+    large deliveries       rounds, batcher, ack_groups, recorded_results
     a node was down        former_tasks
     after a restore        inventory, lost_files, lost_policies, lost_reports, refused_nodes
     agents' reports        health_notes, engine_reports, unacknowledged

@@ -22,13 +22,13 @@ result again if it still applies.
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from strongroom.cluster.control.rules.delivery.delivery import Path, find_refusals, running_tasks
 from strongroom.cluster.protocol import wire
-from strongroom.cluster.protocol.ids import NodeId, VersionNumber
+from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records import services
 from strongroom.cluster.store.records.deliveries import EarlierSpec
 from strongroom.cluster.store.records.secrets import ConfigRecord, VersionedRecord, VersionState
@@ -133,49 +133,56 @@ Sources = tuple[tuple[VersionedRecord | None, VersionNumber | None], ...]
 """A (secret or config, requested version) pair for each reference of a task."""
 
 
+class _Cached(NamedTuple):
+    """An assignment, with everything that it was computed from."""
+
+    assignment: wire.ServiceAssignment
+    stamp: object
+    earlier: EarlierSpec | None
+    secret_ids: frozenset[SecretId]
+    held: Mapping[SecretId, VersionNumber]
+    """The earlier versions on which rollouts kept the task."""
+
+
 @dataclass(slots=True)
 class Assigned:
     """A cache of the latest assignment (list of files and settings) of each service.
 
     A service may have tasks on a thousand nodes, and nearly all these tasks get the same
-    assignment. An assignment is computed again only if one of its input records has changed.
+    assignment. A node may have thousands of files, and a rotation changes one. So an assignment is
+    computed again only if one of its inputs has changed:
 
-    Records are immutable, so they are compared by identity. This is safe because the cache holds
-    references to the records, so their addresses cannot be reused.
+    - The records of the service and its secrets and configs, for which `View.service_stamp` stands.
+    - The earlier spec or versions on which rollouts keep the task. These differ between tasks, so
+      they are looked up each time.
+
+    The cache does not say which node may have a service. That is decided anew for each delivery.
     """
 
-    _last: dict[
-        str, tuple[services.ServiceRecord, EarlierSpec | None, Sources, wire.ServiceAssignment]
-    ] = field(default_factory=dict)
+    _last: dict[str, _Cached] = field(default_factory=dict)
 
-    def find(
-        self, service: services.ServiceRecord, earlier: EarlierSpec | None, sources: Sources
-    ) -> wire.ServiceAssignment | None:
-        """Return a service's cached assignment, or None if its inputs have changed.
-
-        `earlier` holds the service's old settings, if a rollout has not reached the task yet.
-        `sources` holds the secrets and configs that the task uses.
-        """
+    def get(
+        self, view: View, task: services.TaskRecord, service: services.ServiceRecord
+    ) -> wire.ServiceAssignment:
+        """Return the assignment of `task`, which belongs to `service`."""
+        stamp, earlier = view.service_stamp(service.id), view.holds.spec(task)
         last = self._last.get(service.id)
-        if last is None or last[0] is not service or last[1] is not earlier:
-            return None
-        same = len(last[2]) == len(sources) and all(
-            cached[0] is given[0] and cached[1] == given[1]
-            for cached, given in zip(last[2], sources, strict=True)
-        )
-        return last[3] if same else None
-
-    def put(
-        self,
-        service: services.ServiceRecord,
-        earlier: EarlierSpec | None,
-        sources: Sources,
-        assignment: wire.ServiceAssignment,
-    ) -> None:
-        """Cache an assignment; a full cache is cleared first."""
-        if len(self._last) >= MAX_CACHED and service.id not in self._last:
+        if (
+            last is not None
+            and last.stamp is stamp
+            and last.earlier is earlier
+            and last.held == view.holds.versions(task, last.secret_ids)
+        ):
+            return last.assignment
+        references = (earlier or service).spec.references
+        secret_ids = frozenset(reference.secret_id for reference in references)
+        held = view.holds.versions(task, secret_ids)
+        sources = tuple(_find_source(view, reference, held) for reference in references)
+        assignment = _build_assignment(service, earlier, sources)
+        if last is None and len(self._last) >= MAX_CACHED:
             self._last.clear()
-        self._last[service.id] = (service, earlier, sources, assignment)
+        self._last[service.id] = _Cached(assignment, stamp, earlier, secret_ids, held)
+        return assignment
 
 
 def assignments_of(
@@ -200,37 +207,23 @@ def assignments_of(
         refused = find_refusals(view, Path.REPORT, node_id)
     for task in running_tasks(view, node_id):
         if task.service_id not in refused and (service := view.services.get(task.service_id)):
-            assigned[service.record.id] = _get_assignment(view, task, service.record, cache)
+            assigned[service.record.id] = cache.get(view, task, service.record)
     return assigned
 
 
-def _get_assignment(
-    view: View, task: services.TaskRecord, service: services.ServiceRecord, cache: Assigned
-) -> wire.ServiceAssignment:
-    """Return a task's assignment from `cache`, or compute it and add it to `cache`."""
-    earlier = view.holds.spec(task)
-    spec = earlier.spec if earlier is not None else service.spec
-    sources = tuple(_find_source(view, task, reference) for reference in spec.references)
-    assignment = cache.find(service, earlier, sources)
-    if assignment is None:
-        assignment = _build_assignment(service, earlier, sources)
-        cache.put(service, earlier, sources, assignment)
-    return assignment
-
-
 def _find_source(
-    view: View, task: services.TaskRecord, reference: services.SecretReference
+    view: View, reference: services.SecretReference, held: Mapping[SecretId, VersionNumber]
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
-    """Return the secret or config that `reference` names, and the version for `task`.
+    """Return the secret or config that `reference` names, and the version for a task.
 
     That is the pinned version, if any. Otherwise it is the old version that the task keeps during a
-    rollout. If neither applies, the version is None, which means the primary.
+    rollout, from `held`. If neither applies, the version is None, which means the primary.
     """
     wanted = reference.version
     if wanted is None:
         # The reference is not pinned. But a rollout may keep this task at the older version until
         # it is the task's turn.
-        wanted = view.holds.version(task, reference.secret_id)
+        wanted = held.get(reference.secret_id)
     stored = view.source(reference.secret_id)
     return stored.record if stored is not None else None, wanted
 
@@ -359,6 +352,6 @@ def difference(sent: Assignments, desired: Assignments) -> Difference:
     return Difference(changed, tuple(sorted(sent.keys() - desired.keys())))
 
 
-def versions_of(assignment: wire.ServiceAssignment) -> frozenset[wire.VersionKey]:
-    """Return the versions that an assignment needs."""
-    return frozenset([wire.VersionKey(file.secret_id, file.version) for file in assignment.files])
+def versions_of(assignments: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:
+    """Return the versions that `assignments` need."""
+    return frozenset[wire.VersionKey]().union(*(service.versions for service in assignments))

@@ -13,6 +13,7 @@ announce features that this release takes for granted. Reference: docs/reference
 """
 
 from enum import StrEnum
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -126,6 +127,13 @@ class FileSpec(msgspec.Struct, frozen=True, array_like=True):
     """The secrets and configs to insert into the file, or None if it is not a template."""
 
 
+def has_lease(file: FileSpec) -> bool:
+    """Return whether `file` has a lease, or is a template that includes a leased secret."""
+    return file.wipe_on_lease_loss or any(
+        insert.wipe_on_lease_loss for insert in file.template or ()
+    )
+
+
 class TemplateText(msgspec.Struct, frozen=True, array_like=True):
     """A template's source text, saved so that it can be rendered again when a secret changes."""
 
@@ -198,8 +206,13 @@ class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
     lease_s: float | None
 
 
-class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
-    """The files and settings of one service, as a manager sends them to a node."""
+class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True, dict=True):
+    """The files and settings of one service, as a manager sends them to a node.
+
+    At each delivery, the manager and the agent look at all of the node's assignments, and nearly
+    all are unchanged. So both keep an unchanged assignment as the same object, which computes each
+    of its properties only once. The properties are not part of the message.
+    """
 
     service_id: str
     name: str
@@ -258,6 +271,26 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     The agent needs the list to erase old secrets that the service no longer uses. The entries omit
     `template`. Agents up to 0.6.0 ignore this field.
     """
+
+    @cached_property
+    def versions(self) -> frozenset[VersionKey]:
+        """The versions that the files hold."""
+        return frozenset(VersionKey(file.secret_id, file.version) for file in self.files)
+
+    @cached_property
+    def sorted_versions(self) -> tuple[VersionKey, ...]:
+        """The same versions, in the order in which an agent reports them."""
+        return tuple(sorted(self.versions, key=lambda key: (key.secret_id, key.version)))
+
+    @cached_property
+    def has_leases(self) -> bool:
+        """Whether any file has a lease."""
+        return any(map(has_lease, self.files))
+
+    @cached_property
+    def insert_count(self) -> int:
+        """The total number of secrets and configs that the templates insert."""
+        return sum(len(file.template or ()) for file in self.files)
 
 
 # --- agent to manager ---

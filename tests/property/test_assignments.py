@@ -2,22 +2,31 @@
 
 from dataclasses import dataclass
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strongroom.cluster.dispatcher.assignments import assignments_of, difference, versions_of
+from strongroom.cluster.dispatcher.assignments import Assigned, assignments_of, difference
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, VersionState
+from strongroom.cluster.store.records import deliveries
+from strongroom.cluster.store.records.kinds import Record
+from strongroom.cluster.store.records.secrets import (
+    ConfigRecord,
+    SecretRecord,
+    SecretVersion,
+    VersionState,
+)
 from strongroom.cluster.store.records.services import (
     SecretReference,
     ServiceRecord,
     ServiceSpec,
     TaskRecord,
     TaskState,
+    UpdatePolicy,
     task_id,
 )
-from strongroom.cluster.store.view import View
+from strongroom.cluster.store.view import Stored, View
 from tests.harness.components.stores import build_store_view
 
 SECRETS, SERVICES, NODES = ("s1", "s2", "s3"), ("a", "b", "c"), ("n1", "n2")
@@ -160,7 +169,7 @@ def test_node_assignment_carries_the_name_uid_and_spec_version_of_its_service(wo
         assert assignment.name == service.name
         assert assignment.uid == service.spec.uid
         assert assignment.spec_number == service.spec_number
-        assert {(version.secret_id, version.version) for version in versions_of(assignment)} == {
+        assert {(version.secret_id, version.version) for version in assignment.versions} == {
             (file.secret_id, file.version) for file in assignment.files
         }
 
@@ -177,3 +186,83 @@ def test_applying_a_delta_to_a_nodes_old_assignments_gives_its_new_assignments(
     assert bool(change) == (sent != desired)
     assert not any(sent.get(assignment.service_id) == assignment for assignment in change.changed)
     assert set(change.removed) <= set(sent)
+
+
+def as_config(secret: SecretRecord) -> ConfigRecord:
+    fields = msgspec.structs.asdict(secret)
+    return ConfigRecord(**{k: v for k, v in fields.items() if k in ConfigRecord.__struct_fields__})
+
+
+def build_task(service: str, node: str) -> TaskRecord:
+    return TaskRecord(
+        id=task_id(ServiceId(service), NodeId(node)),
+        service_id=ServiceId(service),
+        node_id=NodeId(node),
+        state=TaskState.RUNNING,
+        created_at=0.0,
+    )
+
+
+@st.composite
+def rollouts(draw: st.DrawFn) -> deliveries.RolloutRecord:
+    """Draw a staged rollout of a secret or service, which has released some of the tasks."""
+    subject = draw(st.sampled_from(SECRETS + SERVICES))
+    targets = tuple(
+        deliveries.RolloutTarget(service, node, released_at=draw(st.sampled_from([None, 1.0])))
+        for service in SERVICES
+        for node in NODES
+    )
+    if subject in SECRETS:
+        what = deliveries.RolloutKind.ROTATE
+        fields = {"secret_id": subject, "before_version": draw(st.integers(1, 3))}
+    else:
+        what, spec = deliveries.RolloutKind.SERVICE, draw(services(subject)).spec
+        held = (deliveries.EarlierSpec(7, spec),)
+        fields = {"service_id": subject, "before_spec_number": 7, "held_specs": held}
+    return deliveries.RolloutRecord(
+        id=f"rollout-{subject}",
+        what=what,
+        name=subject,
+        targets=targets,
+        started_at=0.0,
+        started_by="test",
+        policy=UpdatePolicy(),
+        finished_at=draw(st.sampled_from([None, None, 2.0])),
+        **fields,
+    )
+
+
+def sources(name: str) -> st.SearchStrategy[Record]:
+    return secrets(name).map(as_config) if name == SECRETS[-1] else secrets(name)
+
+
+RECORDS = st.one_of(
+    st.sampled_from(SECRETS).flatmap(sources),
+    st.sampled_from(SERVICES).flatmap(services),
+    st.builds(build_task, st.sampled_from(SERVICES), st.sampled_from(NODES)),
+    rollouts(),
+)
+
+
+@pytest.mark.threat("T-05")
+@given(
+    st.tuples(*map(sources, SECRETS), *map(services, SERVICES)),
+    st.lists(rollouts(), max_size=3),
+    st.lists(
+        st.tuples(RECORDS, st.sampled_from(["put", "put", "put", "drop"]), st.sampled_from(NODES)),
+        min_size=8,
+        max_size=16,
+    ),
+)
+def test_cached_assignments_equal_the_full_computation_after_any_changes(
+    records: tuple[Record, ...], begun: list[Record], changes: list[tuple[Record, str, NodeId]]
+) -> None:
+    tasks = (build_task(service, node) for service in SERVICES for node in NODES)
+    view, cache = build_store_view(*records, *tasks, *begun), Assigned()
+    assignments_of(view, HERE, cache)
+    for revision, (record, verb, node) in enumerate(changes, 2):
+        if verb == "put":
+            view.put(Stored(record, revision, revision))
+        else:
+            view.drop(record.kind, record.id)
+        assert assignments_of(view, node, cache) == assignments_of(view, node)

@@ -18,7 +18,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.agent.session.assignments import version_key
 from strongroom.cluster.protocol import wire
 
 MIN_INTERVAL_S: Final = 0.5
@@ -75,7 +74,7 @@ def basis_of(service: wire.ServiceAssignment) -> Basis | None:
         name=service.name,
         uid=service.uid,
         spec_number=service.spec_number,
-        mounted=tuple(sorted({version_key(file) for file in service.files}, key=_order)),
+        mounted=service.sorted_versions,
         check=service.health,
     )
 
@@ -151,7 +150,3 @@ def _report(basis: Basis, verdict: Finding) -> wire.HealthReport:
 
 def _interval_s(basis: Basis) -> float:
     return min(max(basis.check.interval_s, MIN_INTERVAL_S), MAX_INTERVAL_S)
-
-
-def _order(key: wire.VersionKey) -> tuple[str, int]:
-    return (key.secret_id, key.version)

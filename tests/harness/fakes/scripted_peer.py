@@ -106,9 +106,7 @@ class ScriptedPeer:
 
     def _values(self, connection_id: int, services: tuple[ServiceAssignment, ...]) -> wire.Values:
         sent = self._sent[connection_id]
-        missing = {
-            key for assignment in services for key in versions_of(assignment)
-        } - sent.versions
+        missing = versions_of(services) - sent.versions
         sent.versions |= missing
         values = [(key, SecretBytes(make_version_value(key))) for key in sorted(missing, key=str)]
         return sent.recipient.seal(values, Entropy())

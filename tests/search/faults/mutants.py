@@ -290,7 +290,7 @@ MUTANTS: Final = (
         (
             (
                 "cluster/dispatcher/assignments.py",
-                "        wanted = view.holds.version(task, reference.secret_id)\n",
+                "        wanted = held.get(reference.secret_id)\n",
                 "        wanted = None\n",
             ),
         ),

@@ -51,10 +51,10 @@ class Manager(TlsPeer):
         As with a real manager, a value is resent until the agent reports it as mounted.
         """
         sent = self._sent[connection]
-        needed = {key for service in services for key in versions_of(service)}
+        needed = versions_of(services)
         values = [
             (key, SecretBytes(self._catalogue.get_value(key.secret_id, key.version).encode()))
             for key in sorted(needed - sent.versions, key=str)
         ]
-        sent.versions &= set().union(*map(versions_of, self.services.values()))
+        sent.versions &= versions_of(self.services.values())
         return sent.recipient.seal(values, self.authority.entropy)

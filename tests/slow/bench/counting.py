@@ -119,22 +119,29 @@ class CountingEngine:
     @contextmanager
     def counting(self) -> Iterator[Counts]:
         """Yield a new `Counts`, which records the requests and calls made in the `with` block."""
-        self.counts = counts = Counts()
-        coroutines: set[FrameType] = set()
+        with count_calls(OURS) as self.counts:
+            yield self.counts
 
-        def note(frame: FrameType, event: str, _: object) -> None:
-            code = frame.f_code
-            if event == "call" and code.co_filename.startswith(OURS) and frame not in coroutines:
-                counts.calls[code] += 1
-                if code.co_flags & AWAITS:
-                    coroutines.add(frame)
 
-        before = sys.getprofile()
-        sys.setprofile(note)
-        try:
-            yield counts
-        finally:
-            sys.setprofile(before)
+@contextmanager
+def count_calls(directory: str) -> Iterator[Counts]:
+    """Yield a new `Counts`, which records the `with` block's calls of the code in `directory`."""
+    counts = Counts()
+    coroutines: set[FrameType] = set()
+
+    def note(frame: FrameType, event: str, _: object) -> None:
+        code = frame.f_code
+        if event == "call" and code.co_filename.startswith(directory) and frame not in coroutines:
+            counts.calls[code] += 1
+            if code.co_flags & AWAITS:
+                coroutines.add(frame)
+
+    before = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        yield counts
+    finally:
+        sys.setprofile(before)
 
 
 def _count_bytes(operation: Operation) -> int:

@@ -206,29 +206,15 @@ def test_cached_assignment_is_recomputed_when_its_records_change(
 
 def test_assignment_cache_is_bounded(secret: SecretRecord, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(assignments, "MAX_CACHED", 2)
-    known = Assigned()
-    assignment = assignments_of(build_view(secret, BOTH), NODE)[SERVICE]
-    others = []
-    for number in range(5):
-        other = msgspec.structs.replace(build_service(BOTH), id=f"other-{number}")
-        known.put(other, None, (), assignment)
+    records, known = build_view(secret, BOTH), Assigned()
+    services = [msgspec.structs.replace(build_service(BOTH), id=f"web-{n}") for n in range(6)]
+    for service in services:
+        records.put(Stored(service, 1, 1))
+        last = known.get(records, build_task(NODE), service)
         assert len(known._last) <= 2
-        others.append(other)
-    known.put(others[0], None, (), assignment)
-    known.put(others[0], None, (), assignment)  # replacing an entry evicts no other
-    assert [known.find(other, None, ()) for other in others].count(assignment) == 2
-
-
-def test_assignment_cache_misses_if_spec_or_secret_versions_differ(
-    secret: SecretRecord,
-) -> None:
-    known, record, sources = Assigned(), build_service(BOTH), ((secret, None), (secret, 1))
-    assignment = assignments_of(build_view(secret, BOTH), NODE)[SERVICE]
-    known.put(record, None, sources, assignment)
-    assert known.find(record, None, sources) is assignment
-    assert known.find(record, EarlierSpec(1, record.spec), sources) is None
-    assert known.find(record, None, sources[:1]) is None
-    assert known.find(record, None, ((secret, None), (secret, 2))) is None
+    records.put(Stored(services[4], 2, 2))
+    known.get(records, build_task(NODE), services[4])  # replacing an entry evicts no other
+    assert known.get(records, build_task(NODE), services[5]) is last
 
 
 def test_service_pinned_to_an_expired_secret_version_gets_no_file(

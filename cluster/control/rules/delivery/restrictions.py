@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.labels import check_labels
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
-from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
+from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec, task_id
 from strongroom.cluster.store.view import View
 
 MAX_RESERVED_LABELS: Final = 16
@@ -78,8 +78,7 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
     """
     if not view.has_confined_secrets:
         return []
-    secrets = map(view.secrets.get_intact, dict.fromkeys(ref.secret_id for ref in spec.references))
-    return [stored.record for stored in secrets if stored is not None and stored.record.confined_to]
+    return view.select_confined([reference.secret_id for reference in spec.references])
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
@@ -87,9 +86,9 @@ def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> boo
 
     Only the secrets of the given service count, and only if the node has confirmed receiving them.
     """
-    receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
-    held = {stored.record.secret_id for stored in receipts if stored.record.acked_at is not None}
-    return not all(may_hold(node, stored.record) for stored in view.secrets.intact(frozenset(held)))
+    receipts = view.scan_receipts("task", task_id(ServiceId(service_id), NodeId(node.id)))
+    held = [receipt.secret_id for receipt in receipts if receipt.acked_at is not None]
+    return not all(may_hold(node, secret) for secret in view.select_confined(held))
 
 
 def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:
