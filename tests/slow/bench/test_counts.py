@@ -18,12 +18,14 @@ from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, Recipient
 from strongroom.cluster.protocol import wire
+from strongroom.cluster.protocol.api.exposure import Eviction
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.slow.bench.counting import CountingEngine, Counts
 from tests.unit.control.lab import AUDITOR
+from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, FakeAgentConnection, build_hello
 
 VALUE = bytes(1_024)
@@ -231,6 +233,70 @@ async def test_rotation_cost_does_not_grow_with_number_of_secrets_or_services(
     assert large.transactions <= small.transactions
     assert large.opened <= small.opened + 1
     assert large.work <= 1.2 * small.work
+
+
+async def place_services(lab: DispatchLab, node: str, services: int, files: int) -> None:
+    """Place `services` services on `node`, each with `files` secrets of its own.
+
+    All these secrets have the same value, which is the most costly case for an eviction.
+    """
+    for service in range(services):
+        names = [f"{node}-{service}-{number}" for number in range(files)]
+        await asyncio.gather(*(lab.create_secret(name, node.encode()) for name in names))
+        uid, constraints = 30_000 + len(lab.view.services), (f"node.name=={node}",)
+        await lab.create_service(f"{node}-{service}", *names, uid=uid, constraints=constraints)
+    await lab.run_rounds(lab.duty())
+
+
+async def count_rotation_beside(lab: DispatchLab, engine: CountingEngine, files: int) -> Counts:
+    """Count one rotation on a new node, whose `FEW` other services each have `files` files."""
+    name = f"db-{files}"
+    node_id = await lab.deploy_service(name, service=name)
+    await place_services(lab, f"node-of-{name}", FEW, files)
+    async with open_session(lab, node_id) as talk:
+        snapshot = await talk.link.next(wire.Snapshot)
+        await talk.acknowledge(snapshot)
+        services = {service.service_id: service for service in snapshot.services}
+        assert len(services) == FEW + 1
+        for _ in range(2):
+            with engine.counting() as counts:
+                await lab.rotate(name, os.urandom(16))
+                delta = await talk.link.next(wire.Delta)
+                services |= {service.service_id: service for service in delta.changed}
+                # Like a real agent, which reports on all of its services.
+                await talk.acknowledge(wire.Snapshot(delta.revision, tuple(services.values())))
+    return counts
+
+
+async def test_rotation_cost_does_not_grow_with_the_other_files_of_its_node(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    small = await count_rotation_beside(lab, engine, 4)
+    large = await count_rotation_beside(lab, engine, 40)
+    assert large.work <= 1.05 * small.work
+
+
+async def count_eviction(lab: DispatchLab, engine: CountingEngine, services: int) -> Counts:
+    """Count the eviction of a new node with 30 secrets for each service, and the node's wipe."""
+    name = f"node-{services}"
+    node_id = await lab.join(name)
+    await place_services(lab, name, services, 30)
+    await deliver(lab, node_id)
+    with engine.counting() as counts:
+        report = await lab.evictions.evict(lab.context(), name, Eviction())
+        await lab.receipts.record_wipe(node_id)
+        exposure = await lab.exposure.of_node(AUDITOR, name, max_bytes=0)
+    assert report.body["must_rotate"] == 30 * services
+    assert exposure["held"] == 0
+    return counts
+
+
+async def test_eviction_cost_is_linear_in_the_number_of_secrets(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    small = await count_eviction(lab, engine, 2)
+    large = await count_eviction(lab, engine, 10)
+    assert large.work <= 5 * small.work
 
 
 async def test_repeated_audit_query_decrypts_no_record_again(

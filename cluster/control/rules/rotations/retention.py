@@ -109,7 +109,7 @@ def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     version only if no overlap is set.
     """
     needed: set[int] = set()
-    for rollout in (stored.record for stored in view.open_rollouts()):
+    for rollout in (stored.record for stored in view.open_rollouts(secret.id)):
         needed |= pinned_by(secret.id, (earlier.spec for earlier in rollout.held_specs))
         if rollout.secret_id != secret.id:
             continue
