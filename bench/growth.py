@@ -1,4 +1,4 @@
-"""Measures how the processor time of a delivery grows with the number of secrets and services.
+"""Measures how the processor time of a delivery grows with the size of a cluster or a node.
 
 Processor time depends less on the machine's other work than wall time does. Even so, a machine may
 be half as fast ten minutes later. So at its final size, the grown cluster is measured in turns with
@@ -6,17 +6,28 @@ a second cluster that stayed small.
 """
 
 import json
+import os
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 
 from bench.commands import fill_with_secrets
-from bench.deliveries import Delivery, time_deliveries
+from bench.deliveries import AdminConnection, Delivery, time_deliveries
 from bench.load import Request, start_generator
 from bench.rows import MEDIAN, Row, percentile
 from bench.testbed import PLACED_NOWHERE, UID, Size, Testbed, read_processor_s, start_testbed
+from tests.harness.clusters.command_line import open_admin_shell
 
 WARM_UP_DELIVERIES = 10
 """The number of unmeasured deliveries that come first, to trigger imports and fill caches."""
+GROWTH_FILES = (500, 5_000)
+"""The numbers of other files on the node, in the small cluster and in the grown one."""
+FILES_PER_SERVICE = 50
+SCHEDULED_PER_SERVICE = 5
+"""How many of a service's secrets have a schedule, so that an eviction rotates them."""
+
+type Sample = tuple[float, float]
+"""The total processor time per delivery, and the median latency, both in milliseconds."""
 
 
 def measure_growth_by_secrets(size: Size) -> Iterator[Row]:
@@ -34,6 +45,28 @@ def measure_growth_by_services(size: Size) -> Iterator[Row]:
         )
 
 
+def measure_growth_by_files(size: Size) -> Iterator[Row]:
+    """Measure the cost of a delivery, and of an eviction, as the node's other files grow in number.
+
+    Each cluster has one manager on SQLite. The constant work of etcd and of two more managers would
+    hide a part of the growth.
+    """
+    with start_testbed(size, 1, "sqlite") as small, start_testbed(size, 1, "sqlite") as grown:
+        few, many = GROWTH_FILES
+        for testbed, count in ((small, few), (grown, many)):
+            _fill_with_files(testbed, count)
+            time_deliveries(testbed, WARM_UP_DELIVERIES)
+        turns = _take_turns(small, grown)
+        for samples, count in zip(zip(*turns, strict=True), GROWTH_FILES, strict=True):
+            yield _build_row(samples, f"{count} files on the node")
+        yield _build_ratio(turns, f"{many} files on the node over {few}")
+        first, last = _sample_eviction(small), _sample_eviction(grown)
+        yield Row.of(f"cost of an eviction, {few} secrets", "CPU ms", [first])
+        yield Row.of(f"cost of an eviction, {many} secrets", "CPU ms", [last])
+        name = f"cost per secret of an eviction, {many} secrets over {few}"
+        yield Row.of(name, "ratio", [(last / many) / (first / few)])
+
+
 def _measure_growth(
     small: Testbed,
     grown: Testbed,
@@ -48,12 +81,19 @@ def _measure_growth(
             [_sample_deliveries(grown) for _ in range(grown.size.rounds)], f"{count} {what}"
         )
     time_deliveries(small, WARM_UP_DELIVERIES)
-    turns = [
+    yield _build_ratio(_take_turns(small, grown), f"{counts[-1]} {what} over {counts[0]}")
+
+
+def _take_turns(small: Testbed, grown: Testbed) -> list[tuple[Sample, Sample]]:
+    return [
         (_sample_deliveries(small), _sample_deliveries(grown)) for _ in range(grown.size.rounds)
     ]
+
+
+def _build_ratio(turns: Sequence[tuple[Sample, Sample]], sizes: str) -> Row:
     first, last = (_median([cost for cost, _ in of]) for of in zip(*turns, strict=True))
-    yield Row.of(
-        f"cost per delivery, {counts[-1]} {what} over {counts[0]}",
+    return Row.of(
+        f"cost per delivery, {sizes}",
         "ratio",
         [after / before for (before, _), (after, _) in turns],
         note=f"taking turns: {last:.1f} over {first:.1f} CPU ms",
@@ -76,8 +116,32 @@ def _fill_with_services(testbed: Testbed, count: int) -> None:
         generator.run_round(count - existing)
 
 
-def _sample_deliveries(testbed: Testbed) -> tuple[float, float]:
-    """Return the total processor time per delivery and the median latency, in milliseconds."""
+def _fill_with_files(testbed: Testbed, count: int) -> None:
+    """Place services on the node, with `count` files in all, each of a secret of its own."""
+    with closing(AdminConnection(testbed, testbed.endpoints[0])) as operator:
+        for number in range(1, count // FILES_PER_SERVICE + 1):
+            names = [f"placed-{number}-{file}" for file in range(FILES_PER_SERVICE)]
+            operator.reconnect_if_idle()
+            for name in names:
+                operator.send("POST", f"/v1/secrets?name={name}", os.urandom(32))
+                operator.read_bytes()
+            for name in names[:SCHEDULED_PER_SERVICE]:
+                schedule = {"every_s": 0, "generator": "hex"}
+                testbed.cluster.ok("PUT", f"/v1/secrets/{name}/schedule", schedule)
+            testbed.cluster.create_service(f"placed-{number}", UID + number, *names)
+            assert testbed.agent.read(f"placed-{number}", names[-1]) is not None
+
+
+def _sample_eviction(testbed: Testbed) -> float:
+    """Return the manager's processor time for `node evict` and its rotations, in ms."""
+    shell = open_admin_shell(testbed.cluster)
+    (node,) = testbed.cluster.ok("GET", "/v1/nodes")["nodes"]
+    before = testbed.read_processor_s()
+    shell.ok("node", "evict", node["name"], "--timeout", "10m")
+    return (testbed.read_processor_s() - before) * 1_000
+
+
+def _sample_deliveries(testbed: Testbed) -> Sample:
     idle = _measure_idle_usage(testbed, 1.0)
     count = max(testbed.size.deliveries // testbed.size.rounds, 10)
     before, started = _read_processor_s(testbed), time.perf_counter()
@@ -87,7 +151,7 @@ def _sample_deliveries(testbed: Testbed) -> tuple[float, float]:
     return cost, _median([delivery.readable for delivery in found])
 
 
-def _build_row(samples: Sequence[tuple[float, float]], size: str) -> Row:
+def _build_row(samples: Sequence[Sample], size: str) -> Row:
     note = f"to the file in {samples[-1][1]:.1f} ms (p50 of the last round)"
     costs = [cost for cost, _ in samples]
     return Row.of(f"cost per delivery, {size}", "CPU ms", costs, note=note)

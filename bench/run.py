@@ -25,7 +25,11 @@ from bench.fleets import measure_fleet, measure_growth_by_agents
 from bench.floors import measure_floors
 from bench.frozen import measure_frozen_etcd
 from bench.groups import measure_staged_rotations
-from bench.growth import measure_growth_by_secrets, measure_growth_by_services
+from bench.growth import (
+    measure_growth_by_files,
+    measure_growth_by_secrets,
+    measure_growth_by_services,
+)
 from bench.imports import measure_imports
 from bench.maximums import measure_maximums
 from bench.memory import measure_memory
@@ -57,6 +61,7 @@ ON_FRESH_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
 STANDALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "secrets": measure_growth_by_secrets,
     "services": measure_growth_by_services,
+    "files": measure_growth_by_files,
     "start": measure_starts,
     "dev": measure_dev,
     "backups": measure_backups,
