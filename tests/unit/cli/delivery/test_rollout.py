@@ -91,6 +91,24 @@ def test_secret_rotate_reports_a_node_that_will_not_replace_its_secret_file(
     assert "node ls" not in done.err
 
 
+def test_wait_names_a_nodes_failure_to_write_the_files_once_and_goes_on(
+    run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strongroom.cluster.cli.delivery.rollout.EARLY_POLL_S", 0.0)
+    failing = build_rollout("running", "done", "failed", step=2, policy=None)
+    failing["targets"][1] |= {"error": "no such volume", "failure": "files_failed"}
+    stub_rotation(
+        manager,
+        build_rollout("running", "released", "released", policy=None),
+        failing,
+        failing,
+        build_rollout("finished", "done", "done", step=3, policy=None),
+    )
+    done = run("secret", "rotate", "db", stdin=b"value")
+    assert done.code == 0
+    assert done.err.count("n2 (service web): no such volume") == 1
+
+
 def test_secret_rotate_merges_partial_progress_updates_into_one_json_report(
     run: Run, manager: Canned, context: Context
 ) -> None:
