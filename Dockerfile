@@ -2,7 +2,7 @@
 #
 #   manager   strongroom, etcd              agent   strongroom-agent, no code of the managers
 #   app       the lab's applications        bootstrap   what founds and unlocks a cluster, on manager
-#   demo      bootstrap, and what gives the lab's services their secrets
+#   demo      bootstrap, and what gives the lab's services their secrets and shows the three claims
 #   lab       the whole package and etcd: `strongroom lab` and `strongroom dev` in one container
 #   lesson    lab, for a user who is not root: what a trainer hands out
 #
@@ -79,7 +79,7 @@ CMD ["python3", "/opt/strongroom/lab/bootstrap.py"]
 
 FROM manager AS demo
 COPY --from=packages /out/demo /
-CMD ["python3", "-m", "strongroom.lab.compose.demo"]
+ENTRYPOINT ["python3", "-m", "strongroom.lab.compose.demo"]
 
 # The extra `lab`, with the functions of install_pinned.sh. Managers and agents are built without it.
 FROM dependencies AS scanner

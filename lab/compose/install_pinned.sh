@@ -76,10 +76,12 @@ install_own() {
     launcher /out/agent/bin/strongroom-agent strongroom.agent.cli.main
     install -m 0755 lab/compose/join_and_run.sh /out/agent/bin/join-and-run
     install -D -m 0644 -t /out/bootstrap lab/compose/bootstrap.py lab/compose/unlocker.py
-    install -D -m 0644 -t /out/demo/opt/strongroom/lib/strongroom/lab/compose lab/compose/bootstrap.py lab/compose/demo.py
+    for module in compose/bootstrap compose/calls compose/claims compose/demo compose/services apps/third_party_api probes/disk_search; do
+        install -D -m 0644 "lab/$module.py" "/out/demo/opt/strongroom/lib/strongroom/lab/$module.py"
+    done
     install -D -m 0644 -t /out/demo/app lab/apps/third_party_api.py
 
-    install -D -m 0644 -t /out/app lab/apps/*.py lab/probes/attacker.py
+    install -D -m 0644 -t /out/app lab/apps/*.py lab/probes/attacker.py lab/compose/report.py
     install -m 0755 lab/compose/when_ready.sh /out/app/
     # The image that gets it has this one's Python, which need not be Debian's: python:3.x has its own.
     PYTHONPATH=/out/agent/lib /build/venv/bin/python -P -B -m strongroom.agent.cli.zipapp /out/app/strongroom-agent "$(command -v python3)"

@@ -19,7 +19,7 @@ from strongroom.lab.terminal.shell import LabError
 
 SERVICES = (
     *("m1", "m2", "m3", "bootstrap", "operator", "node1", "node2"),
-    *("red", "blue", "twitter", "third-party"),
+    *("red", "red-node2", "blue", "twitter", "third-party"),
 )
 PROJECT = "strongroom"
 ENGINE_TIMEOUT_S = 300.0

@@ -3,13 +3,15 @@
 import json
 import re
 import shlex
+from concurrent.futures import ThreadPoolExecutor
 
+from tests.harness.containers import demo_claims
 from tests.harness.containers.browser import ADDRESS, OPEN
+from tests.harness.containers.demo_claims import VOLUMES, read_log, run_in_lab_container
 from tests.harness.containers.example import (
     HOME,
     LAB,
     ROOT,
-    find_container,
     run_on_host,
     run_successfully,
     wait_until,
@@ -18,22 +20,19 @@ from tests.harness.documentation.how_to_pages import read_page_commands
 
 PAGE = "../tutorial/compose"
 LAB_KEY = ROOT / HOME.lstrip("/") / "strongroom-lab.key"
-VOLUMES = ROOT / "var/lib/docker/volumes"
-HELD = {
-    "red": ("node1", "red-password"),
-    "blue": ("node1", "blue-password"),
-    "twitter": ("node2", "twitter-credential"),
+CONTAINERS = {
+    ("node1", "red", "red-password"): "red",
+    ("node2", "red", "red-password"): "red-node2",
+    ("node1", "blue", "blue-password"): "blue",
+    ("node2", "twitter", "twitter-credential"): "twitter",
 }
+"""The container for each (node, service, secret) of the demo's summary."""
 SCREEN_LINES = 24
 
 
 def follow_section(section: str) -> str:
     """Run the commands of a section of the tutorial, and return their output."""
     return run_successfully("\n".join(read_page_commands(f"{PAGE}#{section}")), directory=LAB)
-
-
-def run_in_lab_container(service: str, command: str) -> str:
-    return run_successfully(f"docker exec {find_container(service, 'strongroom')} {command}")
 
 
 def list_keys_on_disk() -> list[str]:
@@ -53,22 +52,25 @@ def count_ready_managers() -> int:
     return [manager["state"] for manager in status["managers"]].count("ready")
 
 
+def wait_for_log(container: str, text: str) -> None:
+    wait_until(lambda: text in read_log(container), f"{container} logs {text!r}")
+
+
 def check_last_screen(output: str) -> dict[str, str]:
     """Check the demo's final summary against the containers; return each secret file's digest."""
     screen = output[output.index("The lab is running") :]
     assert len(screen.splitlines()) < SCREEN_LINES
     rows = re.findall(r"(?m)^  (\w+) +(\w+) +holds (\S+) +version (\d+) +(\S+)", screen)
-    assert {service: (node, secret) for node, service, secret, _, _ in rows} == HELD
     digests = {}
-    for _, service, _, _, file in rows:
-        value = run_in_lab_container(service, f"cat {file}")
-        is_printed = value in output
-        assert not is_printed
-        digests[service] = run_in_lab_container(service, f"sha256sum {file}")
+    for node, service, secret, version, file in rows:
+        container = CONTAINERS[node, service, secret.rstrip("-0123456789")]  # a swap numbers it
+        demo_claims.assert_no_value_in(output, run_in_lab_container(container, f"cat {file}"))
+        digests[container] = run_in_lab_container(container, f"sha256sum {file}")
+        wait_for_log(container, f"uses {secret} version {version}")
+    assert digests.keys() == set(CONTAINERS.values())
     assert "The third party accepted twitter's last" in screen
-    assert run_successfully(
-        f"docker logs --tail 1 {find_container('twitter', 'strongroom')}"
-    ).endswith(" 200\n")
+    assert re.findall(r"the API answers (\d+)", read_log("twitter"))[-1] == "200"
+    assert "answered by red" in read_log("red-node2")
     assert count_ready_managers() == 3
     assert "The unlock key is saved in the volume lab-operator" in screen
     assert list_keys_on_disk() == ["strongroom_lab-operator"]
@@ -87,34 +89,51 @@ def open_page(command: str) -> None:
     assert run_successfully(f"{visit}; docker rm -f page >&2") == "200\n"
 
 
-def try_suggestions(output: str) -> None:
-    """Run the commands that the demo suggests: web UI, attack, rotation, and killing a manager."""
-    page, attack, rotate, *without_manager = list_commands(output)
-    assert [page] == read_page_commands("clients#the-page-in-containers")
-    open_page(page)
-    assert run_on_host(attack, directory=LAB).stdout.startswith("kept out")
-    assert "kill m1" in without_manager[0]
-    for commands in ([rotate], without_manager):
-        before = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
-        run_successfully("\n".join(commands), directory=LAB)
-        assert run_in_lab_container("red", "sha256sum /run/secrets/red-password") != before
-    wait_until(lambda: count_ready_managers() == 3, "m1 unlocks itself")
-
-
-def follow_page() -> None:
-    """Run the whole tutorial, and check the results that it promises."""
-    demo, *look_at_files = read_page_commands(f"{PAGE}#start")
-    output = run_successfully(demo, directory=LAB)
-    assert run_successfully("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
-    for command in ("init", "join", "secret create red-password", "service create twitter"):
-        assert f"$ strongroom {command} " in output
-    first = check_last_screen(output)
+def try_attacks() -> None:
     for command in read_page_commands(f"{PAGE}#attack"):
         done = run_on_host(command, directory=LAB)
         assert done.returncode == 1, command
         assert done.stdout[:8] == "kept out", command
-    assert json.loads(follow_section("rotate").splitlines()[-1])["refused"] == 0
+
+
+def try_suggestions(output: str) -> None:
+    """Run the commands that the demo suggests, and the tutorial's that change nothing."""
+    encryption, certificates, swap, logs, page = list_commands(output)
+    same, *look_at_files = read_page_commands(f"{PAGE}#everything-is-encrypted")
+    assert encryption == same
+    assert [certificates] == read_page_commands(f"{PAGE}#red-talks-only-to-red")
+    assert [swap] == read_page_commands(f"{PAGE}#swap-a-credential")
+    assert [page] == read_page_commands("clients#the-page-in-containers")
+    demo_claims.check_encryption(encryption)
+    with ThreadPoolExecutor() as pool:  # it mostly waits for a renewal
+        renewal = pool.submit(demo_claims.check_certificates, certificates)
+        assert run_successfully("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
+        try_attacks()
+        assert "refused by red" in run_successfully(logs, directory=LAB)
+        renewal.result()
+    demo_claims.check_swap(swap)
+    open_page(page)
+
+
+def try_rotations() -> None:
+    """Rotate red's password with all managers, and then without m1."""
+    for version, section in enumerate(("rotate", "kill-a-manager"), 2):
+        before = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
+        follow_section(section)
+        assert run_in_lab_container("red", "sha256sum /run/secrets/red-password") != before
+        for container in ("red", "red-node2"):
+            wait_for_log(container, f"uses red-password version {version}")
+    wait_until(lambda: count_ready_managers() == 3, "m1 unlocks itself")
+
+
+def follow_page() -> None:
+    """Run the tutorial's main path, and check the results that it promises."""
+    output = follow_section("start")
+    for command in ("init", "join", "secret create red-password", "service create twitter"):
+        assert f"$ strongroom {command} " in output
+    first = check_last_screen(output)
     try_suggestions(output)
+    try_rotations()
     red = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
     again = check_last_screen(follow_section("stop-everything"))
     assert again["red"] == red

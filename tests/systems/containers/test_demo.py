@@ -1,10 +1,13 @@
-"""The Compose demo recovers from interruptions. `tutorial.py` covers its normal run."""
+"""The Compose demo shows its claims in any order, takes a user's service, and recovers from
+interruptions. `tutorial.py` covers its normal run.
+"""
 
+import json
 from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.containers import tutorial
+from tests.harness.containers import demo_claims, tutorial
 from tests.harness.containers.example import (
     LAB,
     prepare_user,
@@ -18,6 +21,20 @@ from tests.harness.documentation.how_to_pages import read_page_commands
 pytestmark = pytest.mark.usefixtures("without_lab", "reader")
 
 DEMO = "docker compose run --rm demo"
+EVERY_PAIR = (
+    *("third-party", "third-party", "applications", "applications", "distribution", "distribution"),
+    *("applications", "third-party", "distribution", "third-party"),
+)
+"""An order in which each claim follows each claim once, also itself."""
+ROTATE_BY_HAND = """
+api="docker compose exec -T third-party python3 -I /app/third_party_api.py"
+$api issue /run/console/sock /run/console/two
+docker compose exec -T third-party cat /run/console/two |
+    docker compose exec -T operator strongroom secret rotate twitter-credential
+$api revoke /run/console/sock 1
+$api usage /run/console/sock
+"""
+"""As in the tutorial of 0.9.0."""
 
 
 @pytest.fixture
@@ -25,6 +42,75 @@ def reader() -> Iterator[None]:
     prepare_user()
     yield
     tutorial.follow_section("clean-up")
+
+
+def test_claims_hold_in_any_order_and_twice_in_a_row() -> None:
+    run_successfully(DEMO, directory=LAB)
+    usage = json.loads(run_successfully(ROTATE_BY_HAND, directory=LAB).splitlines()[-1])
+    assert usage["refused"] == 0
+    for claim in EVERY_PAIR:
+        demo_claims.CHECKS[claim](f"{DEMO} {claim}")
+    tutorial.check_last_screen(run_successfully(DEMO, directory=LAB))
+
+
+def test_each_claim_starts_a_lab_that_is_new_or_down() -> None:
+    for claim, before in (
+        ("third-party", "true"),
+        ("applications", "docker compose down"),
+        ("distribution", "docker compose down; docker compose up -d"),
+        ("third-party", "docker compose down"),
+    ):
+        run_successfully(f"{before}; {DEMO} {claim}", directory=LAB)
+    for claim, check in demo_claims.CHECKS.items():
+        check(f"{DEMO} {claim}")
+
+
+def test_claims_fail_if_they_do_not_hold() -> None:
+    run_successfully(DEMO, directory=LAB)
+    planted = tutorial.VOLUMES / "strongroom_lab-m2-data/_data/planted"
+    planted.write_text(demo_claims.read_value("twitter").encode().hex())
+    refused = run_on_host(f"{DEMO} distribution", directory=LAB)
+    assert refused.returncode == 1
+    assert "readable on the disk of m2" in refused.stderr
+    planted.unlink()
+
+    # It stops red once the demo has seen an answered call.
+    stop_red = "{ grep -m 1 'answered by red'; docker compose kill red; cat; }"
+    refused = run_on_host(f"{DEMO} applications | {stop_red}", directory=LAB)
+    assert refused.returncode == 1
+    assert "a call of red failed" in refused.stderr
+
+
+def test_demo_gives_certificates_to_the_services_of_an_earlier_demo() -> None:
+    tutorial.start_without_demo()
+    on_node1 = "--constraint node.name==node1"
+    for command in (
+        "secret create red-password --generate password",
+        "secret create blue-password --generate password",
+        f"service create red --secret red-password {on_node1}",
+        f"service create blue --secret source=blue-password,target=password {on_node1}",
+    ):
+        tutorial.run_in_lab_container("operator", f"strongroom {command}")
+    tutorial.add_demo()
+    demo_claims.check_certificates(f"{DEMO} applications")
+
+
+def test_own_service_is_told_of_its_missing_volume_and_then_gets_its_file() -> None:
+    run_successfully(DEMO, directory=LAB)
+    copy, up, secret, service, _ = read_page_commands(f"{tutorial.PAGE}#add-a-service")
+    waited = run_on_host(f"{secret}; {service} --timeout 10s", directory=LAB)
+    assert "/run/volumes/web" in waited.stderr.splitlines()[0]
+    assert "still waiting" in waited.stderr.splitlines()[0]
+    try:
+        run_successfully(f"{copy}; {up}", directory=LAB)
+        tutorial.wait_for_log("web", " /run/secrets/web-key\n")
+        for command in ("service rm web", "secret rm web-key"):
+            tutorial.run_in_lab_container("operator", f"strongroom {command}")
+        assert "web-key" in tutorial.follow_section("add-a-service").splitlines()[-1]
+        demo_claims.check_encryption(f"docker compose down; {DEMO} distribution")
+    finally:
+        tutorial.follow_section("clean-up")
+        (LAB / "docker-compose.override.yml").unlink(missing_ok=True)
 
 
 def test_demo_resumes_after_an_interruption_and_recovers_after_a_power_cut() -> None:
