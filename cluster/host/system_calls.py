@@ -1,13 +1,14 @@
 """System calls that some builds of Python omit: memfd_create, pidfd_open, pidfd_send_signal.
 
 Python exposes a system call only if the build machine's C headers declared the call. The Python
-builds from conda and uv use old headers, so they lack these calls even on a recent kernel. Each
-function here uses Python's wrapper if available, and otherwise calls the C library through ctypes.
+builds from conda and uv use old headers, so they lack these calls even on a recent kernel. So the
+functions here call the C library through ctypes, on every Python.
 
 The manager and the agent share this module, which needs no third-party package. Sources: the manual
 pages of the three calls.
 """
 
+import ctypes
 import errno
 import os
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from contextlib import contextmanager
 
 from strongroom.cluster.protocol.errors import InvalidRequest
 
+_LIBC = ctypes.CDLL(None, use_errno=True)
 _MFD_CLOEXEC = 1
 # The same numbers on every architecture: the unified table since Linux 5.1.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
@@ -22,15 +24,11 @@ _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 
 def create_memory_file(name: str) -> int:
     """Return the descriptor of a new file that exists only in memory and is closed on exec."""
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create(name, _MFD_CLOEXEC)
     return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
 
 
 def open_pidfd(pid: int) -> int:
     """Return a close-on-exec pidfd for `pid`. Raises ProcessLookupError if `pid` is unknown."""
-    if hasattr(os, "pidfd_open"):
-        return os.pidfd_open(pid)
     return _call_libc("syscall", _PIDFD_OPEN, pid, 0)
 
 
@@ -39,12 +37,7 @@ def send_pidfd_signal(pidfd: int, number: int) -> None:
 
     Raises ProcessLookupError if the process has exited and been reaped.
     """
-    import signal  # noqa: PLC0415  # most commands never send one, and start faster without it
-
-    if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(pidfd, number)
-    else:
-        _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+    _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
 
 
 def require_memory_files() -> None:
@@ -74,9 +67,7 @@ def require_memory_files() -> None:
 
 
 def _call_libc(function: str, *arguments: int | bytes | None) -> int:
-    import ctypes  # noqa: PLC0415  # most Pythons never need it, and start faster without it
-
-    call = getattr(ctypes.CDLL(None, use_errno=True), function, None)
+    call = getattr(_LIBC, function, None)
     if call is None:
         raise OSError(errno.ENOSYS, f"the C library has no {function}")
     # syscall(2) reads every argument as a long.

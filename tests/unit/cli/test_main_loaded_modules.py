@@ -5,7 +5,6 @@ have no limit, so that splitting a source file never fails these tests.
 """
 
 import json
-import os
 import subprocess
 import sys
 from collections import Counter
@@ -32,8 +31,6 @@ OURS: Final = "strongroom"
 ROOM: Final = 1.25
 COLOUR_THEME: Final = 16
 """The number of modules that argparse loads to print help in colour."""
-CTYPES: Final = 0 if hasattr(os, "memfd_create") else 3
-"""The number of ctypes modules that a Python without `os.memfd_create`, such as conda's, needs."""
 
 
 def list_loaded(package: str, *words: str) -> list[str]:
@@ -69,9 +66,7 @@ def assert_within_limits(found: Counter[str], *, others: int, standard: int) -> 
 
 def test_secret_ls_imports_a_limited_number_of_modules(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
-    assert_within_limits(
-        count_loaded("cluster", "secret", "ls", "-q"), others=9, standard=57 + CTYPES
-    )
+    assert_within_limits(count_loaded("cluster", "secret", "ls", "-q"), others=9, standard=60)
 
 
 def test_piped_command_imports_no_terminal_modules(manager: Canned, context: Context) -> None:

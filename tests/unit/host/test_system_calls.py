@@ -1,4 +1,4 @@
-"""Tests the memfd and pidfd system calls, through Python's wrappers and the ctypes fallback."""
+"""Tests the memfd and pidfd system calls."""
 
 import os
 import select
@@ -13,14 +13,6 @@ from strongroom.cluster.host.system_calls import (
     open_pidfd,
     send_pidfd_signal,
 )
-
-
-@pytest.fixture(autouse=True, params=["as built", "without wrappers"])
-def python(request, monkeypatch):
-    if request.param == "without wrappers":
-        monkeypatch.delattr(os, "memfd_create", raising=False)
-        monkeypatch.delattr(os, "pidfd_open", raising=False)
-        monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
 
 
 def test_memory_file_is_not_on_disk_and_not_inheritable():
