@@ -46,7 +46,6 @@ ALLOWED = {
         "cluster/features/ui/commands.py",
         "cluster/protocol/errors.py",
         "cluster/protocol/printable.py",
-        "cluster/protocol/wrapping.py",
     },
 }
 
