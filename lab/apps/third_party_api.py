@@ -10,6 +10,7 @@ real provider's web console:
     third_party_api.py list SOCKET           each credential's number, beginning, state and calls
     third_party_api.py knows SOCKET FILE     exit code 0 if a credential is good; counts no call
     third_party_api.py hook SOCKET           one call of a rotation, as JSON on standard input
+In a pipe, `issue` and `revoke` print the usage as JSON, unless the last argument is `--text`.
 """
 
 import base64
@@ -25,7 +26,7 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 HOST = "127.0.0.1"
 REQUEST_LIMIT = 4096
@@ -214,6 +215,13 @@ def serve(port: int, path: str, host: str = HOST) -> None:
         api.serve_forever()
 
 
+class Result(NamedTuple):
+    """A command's result: `sentence` for a person, and `counts` for a script."""
+
+    sentence: str
+    counts: dict[str, Any]
+
+
 def ask(path: str, **request: object) -> dict[str, Any]:
     """Send an administrative request to the Unix socket `path`, and return the response."""
     with socket.socket(socket.AF_UNIX) as console:
@@ -250,12 +258,7 @@ def _credential(version: dict[str, Any]) -> str:
     return base64.b64decode(version["value"] or "").decode()
 
 
-def report(sentence: str, counts: dict[str, Any]) -> None:
-    """Print a command's result: `sentence` on a terminal, or `counts` as JSON for a script."""
-    sys.stdout.write(f"{sentence if sys.stdout.isatty() else json.dumps(counts)}\n")
-
-
-def issue(path: str, file: str) -> None:
+def issue(path: str, file: str) -> Result:
     """Get a new credential from the API's administrative socket at `path`; save it in `file`.
 
     Raises ValueError if `file` already exists.
@@ -274,10 +277,10 @@ def issue(path: str, file: str) -> None:
             Path(file).unlink()
             raise
         new.write(response.pop("credential"))
-    report(f"key {len(response['accepted'])} is issued, and written to {file}", response)
+    return Result(f"key {len(response['accepted'])} is issued, and written to {file}", response)
 
 
-def revoke(path: str, number: str) -> None:
+def revoke(path: str, number: str) -> Result:
     """Revoke a credential through the API's administrative socket at `path`.
 
     `number` is the credential's number as the `list` command shows it. Raises ValueError if there
@@ -287,17 +290,16 @@ def revoke(path: str, number: str) -> None:
     issued = len(ask(path, do="list")["credentials"])
     if not number.isdecimal() or not 1 <= int(number) <= issued:
         raise ValueError(f"no credential has the number {number}; `list` shows the numbers")
-    report(f"key {number} is revoked", ask(path, do="revoke", number=int(number)))
+    return Result(f"key {number} is revoked", ask(path, do="revoke", number=int(number)))
 
 
-def revoke_older(path: str) -> None:
+def revoke_older(path: str) -> Result:
     """Revoke all credentials except the newest."""
     counts = ask(path, do="revoke-older")
     newest = len(counts["accepted"])
     if newest <= 1:
-        report("nothing is revoked: without a number, the newest key is left alone", counts)
-    else:
-        report(f"all keys before key {newest} are revoked", counts)
+        return Result("nothing is revoked: without a number, the newest key is left alone", counts)
+    return Result(f"all keys before key {newest} are revoked", counts)
 
 
 def write_list(path: str) -> None:
@@ -312,15 +314,20 @@ def write_list(path: str) -> None:
 
 def main(words: list[str]) -> None:
     """Run the subcommand that the command-line arguments `words` select."""
-    match words:
+    is_for_person = sys.stdout.isatty() or words[-1:] == ["--text"]
+
+    def report(result: Result) -> None:
+        sys.stdout.write(f"{result.sentence if is_for_person else json.dumps(result.counts)}\n")
+
+    match words[:-1] if words[-1:] == ["--text"] else words:
         case ["serve", port, path, *host]:
             serve(int(port), path, *host)
         case ["issue", path, file]:
-            issue(path, file)
+            report(issue(path, file))
         case ["revoke", path, number]:
-            revoke(path, number)
+            report(revoke(path, number))
         case ["revoke", path]:
-            revoke_older(path)
+            report(revoke_older(path))
         case ["hook", path]:
             sys.exit(0 if rotate(path, json.load(sys.stdin)) else 1)
         case ["knows", path, file]:

@@ -209,7 +209,8 @@ class Lab:
 
     def third_party(self, verb: str, *words: str) -> list[str]:
         """Return the command line for the subcommand `verb` of the simulated third party."""
-        return [PYTHON, "-I", self.app("third_party_api.py"), verb, *words]
+        as_text = ["--text"] if verb in {"issue", "revoke"} else []
+        return [PYTHON, "-I", self.app("third_party_api.py"), verb, *words, *as_text]
 
     def usage(self) -> dict[str, Any]:
         """Return the third party's counts of accepted and refused calls."""

@@ -116,6 +116,7 @@ def test_scenario_output_matches_its_tutorial(place: LabSandbox, scenario: Scena
     assert "NOT SHOWN" not in "".join(output)
     checks = "".join(line for line in output if line.startswith("  OK "))
     assert not re.findall(r"[\[{]|\b(?:True|False|None)\b|: '", checks), "Python's notation"
+    assert not re.findall(r'(?m)^ +(?:\w+: \d+ )?\{".*', "".join(output)), "raw JSON"
     assert not re.findall(r"every s:|login not checked| --key-file", "".join(output))
     assert place.find_leftovers() == []
     assert {path.name for path in place.layout.state.iterdir()} == {"logs", MARKER}

@@ -63,6 +63,11 @@ def test_mock_api_console_prints_readable_text_on_a_terminal(console, tmp_path):
     assert run_console_on_terminal("revoke", console, "2") == "key 2 is revoked\n"
 
 
+def test_mock_api_console_prints_text_into_a_pipe_on_request(console, tmp_path):
+    assert run_console("issue", console, tmp_path / "first", "--text").stdout.startswith("key 1 ")
+    assert run_console("revoke", console, "1", "--text").stdout == "key 1 is revoked\n"
+
+
 def test_mock_api_console_prints_counts_as_json_when_piped(console, tmp_path):
     for verb, *rest in (("issue", tmp_path / "first"), ("revoke",), ("revoke", "1")):
         assert json.loads(run_console(verb, console, *rest).stdout) == {
