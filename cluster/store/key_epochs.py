@@ -47,7 +47,14 @@ KEYRING_KEY: Final = b"strongroom/keyring"
 This name is in plain text, because computing any other engine key requires the keyring. The other
 engine keys start with an HMAC, so they cannot collide with this name.
 """
-BATCH: Final = 40
+BATCH: Final = 60
+"""The most records that one write re-encrypts.
+
+A record can need two of a transaction's conditions. And a conflict cannot use up the attempts of
+`SealedStore.update`, because it means that one more record has the new key, and leaves the write.
+"""
+BATCH_BYTES: Final = 256 * 1024
+"""The most bytes that one write re-encrypts, unless it has only one record."""
 
 
 class KeyringCell:
@@ -195,13 +202,10 @@ async def reseal(store: SealedStore, batch: int = BATCH) -> AsyncIterator[int]:
     while count_older(store):  # once more if another epoch began meanwhile
         older = _find_older_records(store)
         while ids := list(islice(older, batch)):
-            await asyncio.gather(
-                *(
-                    store.update(partial(_decide_resealing, store, *kind_and_id))
-                    for kind_and_id in ids
-                )
-            )
             done += len(ids)
+            while ids:
+                await store.update(partial(_decide_resealing, store, ids))
+                ids = [kind_and_id for kind_and_id in ids if _get_if_older(store, *kind_and_id)]
             yield done
 
 
@@ -273,20 +277,37 @@ def _find_older_records(store: SealedStore) -> Iterator[tuple[Kind, str]]:
             yield Kind.SECRET_VALUE, store.open_row(key, row).id
 
 
-def _decide_resealing(store: SealedStore, kind: Kind, record_id: str, view: View) -> Write | None:
-    """Return a write that re-encrypts a record with the current key epoch.
+def _decide_resealing(
+    store: SealedStore, ids: Sequence[tuple[Kind, str]], view: View
+) -> Write | None:
+    """Return a write that re-encrypts the records `ids` with the current key epoch.
 
-    Returns None if the record was removed or already uses that epoch.
+    It omits those that were removed or already use that epoch, and those beyond `BATCH_BYTES`.
+    Returns None if no record is left.
     """
+    steps: list[Replace] = []
+    size = 0
+    for kind, record_id in ids:
+        if (stored := _get_if_older(store, kind, record_id)) is None:
+            continue
+        record = stored.record
+        if isinstance(record, SealedValue):
+            key = store.keyring.engine_key(kind.value, record_id)
+            record = store.open_row(key, view.secret_values.rows[key])
+        size += len(encode(record))
+        if steps and size > BATCH_BYTES:
+            break
+        steps.append(Replace(stored, record))
+    return Write(steps=tuple(steps)) if steps else None
+
+
+def _get_if_older(
+    store: SealedStore, kind: Kind, record_id: str
+) -> Stored[Record] | Stored[SealedValue] | None:
+    """Return a record if it still exists, and is encrypted with an old key epoch."""
     stored: Stored[Record] | Stored[SealedValue] | None
     if kind is Kind.SECRET_VALUE:
-        stored = view.secret_values.get(record_id)
+        stored = store.view.secret_values.get(record_id)
     else:
-        stored = view.table(kind).get(record_id)
-    if stored is None or stored.epoch == store.keyring.current:
-        return None
-    record = stored.record
-    if isinstance(record, SealedValue):
-        key = store.keyring.engine_key(kind.value, record_id)
-        record = store.open_row(key, view.secret_values.rows[key])
-    return Write(steps=(Replace(stored, record),))
+        stored = store.view.table(kind).get(record_id)
+    return stored if stored is not None and stored.epoch != store.keyring.current else None

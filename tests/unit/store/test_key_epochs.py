@@ -1,6 +1,7 @@
 """Tests creating, rotating and destroying the store's encryption keys, called key epochs."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
@@ -8,6 +9,7 @@ from strongroom.cluster.engine.interface import Delete
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Locked, StaleVersion
 from strongroom.cluster.seal.keyring import Keyring, new_keyring
 from strongroom.cluster.store.key_epochs import (
+    BATCH,
     bootstrap_store,
     drop_epoch,
     epochs_in_use,
@@ -121,6 +123,26 @@ async def test_reencryption_moves_all_records_to_the_new_key_without_changing_th
     assert store.view.secrets["s"].record == before
     assert store.open_value("s", 1).reveal() == b"v"  # type: ignore[arg-type]  # plain ids
     assert [done async for done in reseal(store)] == []
+
+
+async def test_reencryption_takes_one_write_for_each_batch_of_records(lab: StoreFixture):
+    store = await lab.open()
+    await fill_store(store, 4 * BATCH)
+    await rotate_key(lab, store)
+    with mock.patch.object(store, "commit", wraps=store.commit) as commit:
+        steps = [done async for done in reseal(store)]
+    assert commit.call_count == len(steps) == 5
+
+
+async def test_reencryption_splits_a_batch_of_values_that_exceeds_a_transaction(lab: StoreFixture):
+    store, value = await lab.open(), bytes(500_000)
+    for name in "abcd":
+        records = build_secret_record(name, 1), build_value_record(name, 1, value)
+        await store.commit(Write(tuple(map(Create, records))))
+    await rotate_key(lab, store)
+    async for _ in reseal(store):
+        assert {row.epoch for row in store.view.secret_values.rows.values()} == {2}
+    assert all(store.open_value(name, 1).reveal() == value for name in "abcd")
 
 
 async def test_interrupted_reencryption_resumes_despite_concurrent_writes(lab: StoreFixture):

@@ -24,9 +24,9 @@ async def managers(stores: StoreFixture) -> list[Manager]:
     """Two managers that share a store so large that re-encrypting it takes several batches."""
     first = await stores.open("m1")
     await ControlLab(stores, first).initialise()
-    await first.commit(
-        Write(tuple(Create(build_node_record(f"n{number}")) for number in range(100)))
-    )
+    for prefix in "no":
+        nodes = (build_node_record(f"{prefix}{number}") for number in range(BATCH))
+        await first.commit(Write(tuple(map(Create, nodes))))
     return [
         (store, Keys(Requests(store, stores.clock, Refusals(stores.clock)), stores.entropy))
         for store in (first, await stores.open("m2"))
