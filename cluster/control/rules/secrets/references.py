@@ -33,6 +33,8 @@ deleted together with the secret. All of that must fit in one transaction.
 """
 _NAMED: Final = 5
 
+_Labels = frozenset[tuple[str, str]]
+
 
 def services_in_reach(
     principal: Principal, services: Iterable[ServiceRecord]
@@ -203,13 +205,13 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
     Raises Conflict if a service has a secret that none of the service's owners could use after the
     change. The same applies to configs.
     """
-    were, will_be = find_parties(view), find_parties(view, after)
+    were, will_be = _Owners(find_parties(view)), _Owners(find_parties(view, after))
     lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
-    judged: dict[tuple[frozenset[tuple[str, str]], ...], bool] = {}
+    judged: dict[tuple[_Labels, _Labels], bool] = {}
     for service, source in _sources_used_by(view, before):
         labels = (frozenset(service.spec.labels.items()), frozenset(source.labels.items()))
         if labels not in judged:
-            judged[labels] = _is_entitled(were, *labels) and not _is_entitled(will_be, *labels)
+            judged[labels] = were.may_use(*labels) and not will_be.may_use(*labels)
         if judged[labels]:
             lost.setdefault(service.name, (service, source))
     if not lost:
@@ -275,20 +277,25 @@ def _sources_used_by(
                 yield stored.record, used.record
 
 
-def _is_entitled(
-    parties: Iterable[Principal],
-    service: frozenset[tuple[str, str]],
-    source: frozenset[tuple[str, str]],
-) -> bool:
-    """Return whether any owner of a service is allowed to use a certain secret or config.
+class _Owners:
+    """Finds the owners of services: the principals in `parties` who control them."""
 
-    `service` holds the service's labels, and `source` holds the labels of the object to be used. An
-    owner is any principal in `parties` who controls the service.
-    """
-    return any(
-        in_reach(party, dict(service), Level.CONTROL) and in_reach(party, dict(source), Level.USE)
-        for party in parties
-    )
+    def __init__(self, parties: Sequence[Principal]) -> None:
+        self._parties = parties
+        self._of_service: dict[_Labels, list[Principal]] = {}
+        """A cache by a service's labels. Few parties own a service, and it has many secrets."""
+
+    def may_use(self, service: _Labels, source: _Labels) -> bool:
+        """Return whether any owner of a service is allowed to use a certain secret or config.
+
+        `service` holds the service's labels, and `source` those of the object to be used.
+        """
+        if service not in self._of_service:
+            labels = dict(service)
+            self._of_service[service] = [
+                party for party in self._parties if in_reach(party, labels, Level.CONTROL)
+            ]
+        return any(in_reach(owner, dict(source), Level.USE) for owner in self._of_service[service])
 
 
 def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:

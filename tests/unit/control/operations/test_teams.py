@@ -5,9 +5,11 @@ env=shared.
 """
 
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from strongroom.cluster.control.rules.secrets import references
 from strongroom.cluster.features.events.operations import Event
 from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.operators import OperatorDraft
@@ -126,6 +128,19 @@ async def test_revoking_team_access_to_a_secret_in_use_requires_the_keep_service
     assert not team.get_principal("ann").grants
     await team.update_team(keep=True, grants={"env=shared": "none"})
     assert team.teams.list(ADMIN)["teams"][0]["grants"] == {"team=blue": "control"}
+
+
+async def test_change_of_a_team_does_not_ask_every_other_team_about_each_secret(team: TeamLab):
+    lab, others, names = team.lab, 30, [f"key-{number}" for number in range(30)]
+    for number in range(others):
+        draft = TeamDraft(name=f"t{number}", grants={f"team=t{number}": "control"})
+        await team.teams.create(lab.context(), draft)
+    for name in names:
+        await lab.create_secret(name, team="red", ticket=name)
+    await lab.services.create(lab.context(), build_service_draft("web", *names, labels=BLUE))
+    with mock.patch.object(references, "in_reach", wraps=references.in_reach) as in_reach:
+        await team.update_team(grants={"env=shared": "none"})
+    assert len(names) <= in_reach.call_count < 5 * (others + len(names))
 
 
 @pytest.mark.threat("T-102")
