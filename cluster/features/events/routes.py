@@ -72,6 +72,8 @@ def routes(edge: Edge, events: Events, places: FairSlots) -> Router:
         except BaseException:
             release_slot()
             raise
-        return Lines(lines, "events.ended", stream_end(lines, release_slot))
+        end = stream_end(lines, release_slot)
+        # The events of a revision are followed at once by a line with only that revision.
+        return Lines(lines, "events.ended", end, ends_group=lambda line: "type" not in line)
 
     return router
