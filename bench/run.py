@@ -41,6 +41,7 @@ from bench.rows import Row, as_report, print_progress, save_rows
 from bench.slow_disk import measure_slow_disk
 from bench.starts import measure_starts
 from bench.testbed import FULL, QUICK, Size, Testbed, exit_cleanly_on_signals, start_testbed
+from bench.whole_store import measure_whole_store
 
 LATEST: Final = Path(__file__).parents[1] / "build" / "bench" / "latest.json"
 ON_SHARED_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
@@ -55,6 +56,7 @@ ON_SHARED_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
 ON_FRESH_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
     "maximums": measure_maximums,
     "import": measure_imports,
+    "whole-store": measure_whole_store,
     "frozen": measure_frozen_etcd,
 }
 """The benchmarks that each get a new cluster, because they fill or disturb it."""
