@@ -96,14 +96,14 @@ def check_encryption(command: str) -> None:
 
 def check_certificates(command: str) -> None:
     starts, before = list_starts(), {name: read_serial(name) for name in ("red", "red-node2")}
-    earlier = read_log("red-node2")
+    failed_at_start = read_log("red-node2").count("no connection")
     run_successfully(command, directory=LAB)
     for service, peer in (("red", "red-node2"), ("red-node2", "red")):
         serial = read_serial(service)
         assert serial != before[service]
         wait_until(lambda: serial in read_log(service), "the new certificate is logged")  # noqa: B023
         assert before[service] in read_log(peer)
-    assert "no connection" not in read_log("red-node2").removeprefix(earlier)
+    assert read_log("red-node2").count("no connection") == failed_at_start
     assert "refused blue" in read_log("red")
     calls = {
         service: run_on_host(f"docker exec {find_lab_container(service)} {CALL_RED}")
