@@ -42,6 +42,8 @@ class Value(NamedTuple):
     generator: str = ""
     """With `length`, how the value of a new secret was generated, if it was."""
     length: int = 0
+    file: bytes = b""
+    """Identifies the file that has the value, if the secret is to remember that."""
 
 
 def is_imported(secret: api.Secret) -> bool:
@@ -120,6 +122,7 @@ class ImportedValues:
                 confine=item.confine,
                 generator=item.generator,
                 length=item.length,
+                file=item.file,
             )
             for item in batch
         ]
@@ -141,7 +144,9 @@ def _encode[Entry: (imports.ImportedValue, imports.ComparedValue)](
     kind: type[Entry], item: Value
 ) -> Entry:
     dropped = dropped_from(item.as_read) if item.as_read is not None else []
-    return kind(name=item.name, value=item.value.reveal(), named=item.named, dropped=dropped)
+    return kind(
+        name=item.name, value=item.value.reveal(), named=item.named, dropped=dropped, file=item.file
+    )
 
 
 def _nonce() -> bytes:

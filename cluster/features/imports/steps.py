@@ -1,5 +1,7 @@
 """What `secret import` can do with an entry, as its planning and its execution both see it."""
 
+import hashlib
+import os
 from argparse import Namespace
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -61,4 +63,10 @@ def value_of(args: Namespace, name: str, entry: Entry, *, is_new: bool = False) 
         as_read=entry.as_read,
         generator=entry.generator,
         length=entry.length,
+        file=_identify_file(args.file),
     )
+
+
+def _identify_file(name: str) -> bytes:
+    # The path is not resolved: a project's `.env` is the same file in each of its checkouts.
+    return hashlib.sha256(os.fsencode(os.path.normpath(name))).digest()[:8]

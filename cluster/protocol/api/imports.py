@@ -34,7 +34,7 @@ class Verdict(StrEnum):
     ROLLED_BACK = "rolled-back"
     """It is the last imported value, whose rollout has rolled it back."""
     UNSURE = "unsure"
-    """It may be stale: the secret was rotated by other means, and its last import is not known."""
+    """It may be stale: the secret's last import is not known, or came from a newer file."""
     LEAKED = "leaked"
     """It is a value that has leaked."""
     HOOK = "hook"
@@ -63,6 +63,8 @@ class ImportedName(Body):
     name: str
     mark: bytes = b""
     """Ignored: managers compare the values themselves."""
+    file: bytes = b""
+    """Up to 8 bytes that identify the entry's file, so that an unedited one is recognised."""
 
 
 class ImportedSecret(ImportedName):
@@ -146,9 +148,10 @@ class Comparison(TypedDict):
     """`same` as the current value; `changed`, so it may replace that; or else why it must not.
 
     `stale` and `rolled-back`: it is an earlier value, which was replaced or rolled back.
-    `unsure`: the secret was rotated by other means, and its last import is not known. `leaked`: the
-    value has leaked. `hook`: only its hook changes the secret. `exhausted` and `forbidden`: it was
-    not compared, after too many wrong values or for lack of control.
+    `unsure`: the secret was rotated by other means, and its last import is not known; or the entry
+    is unedited, and another file has replaced its value. `leaked`: the value has leaked. `hook`:
+    only its hook changes the secret. `exhausted` and `forbidden`: it was not compared, after too
+    many wrong values or for lack of control.
     """
     version: NotRequired[int]
     """With `rolled-back`, the version that had the value."""

@@ -117,6 +117,18 @@ class Misses(msgspec.Struct, frozen=True):
         return f"Misses({len(self.digests)})"
 
 
+class ImportedFile(msgspec.Struct, frozen=True):
+    """The value that one file had for a secret when it was last imported."""
+
+    path_digest: bytes
+    """Identifies the file. The importing command computes it."""
+    digest: bytes
+    """From `Keyring.value_digest`."""
+
+    def __repr__(self) -> str:
+        return "ImportedFile()"
+
+
 class LastImport(msgspec.Struct, frozen=True):
     """The value that an import last had for a secret. The API never returns its digest."""
 
@@ -126,6 +138,8 @@ class LastImport(msgspec.Struct, frozen=True):
     """The version that had the value."""
     first_version: int
     """The cluster's `first_version` at that import. Every restore raises that number."""
+    files: tuple[ImportedFile, ...] = ()
+    """The files from which the secret was imported most recently, the latest first."""
 
     def __repr__(self) -> str:
         return f"LastImport(version={self.version})"

@@ -212,3 +212,32 @@ def test_values_of_an_export_and_of_another_tool_keep_their_line_break(cluster, 
     for document in (exported, manifest, b'C="c\\n"'):
         admin.run_ok("secret import - --service shop", document)
     assert read(cluster, "db", "B", "C") == [b"a\n", b"b\n", b"c\n"]
+
+
+@pytest.mark.threat("T-245")
+@pytest.mark.parametrize("how", ["created", "equal", "rotated"])
+def test_unedited_file_does_not_undo_the_import_of_another(cluster, admin, how):
+    old, new = (f"secret import {name} --service shop --rotate" for name in ("old.env", "./.env"))
+    if how != "created":
+        write(admin, ".env", "PASSWORD=c4n4ry-old" if how == "equal" else "PASSWORD=first")
+        admin.run_ok(new)
+    write(admin, "old.env", "PASSWORD=c4n4ry-old")
+    admin.run_ok(old)
+    write(admin, ".env", "PASSWORD=new")
+    admin.run_ok(new)
+    assert_refused(admin, old)
+    assert read(cluster, "PASSWORD") == [b"new"]
+    admin.follow_advice("secret import")
+    admin.run_ok(old)
+    assert read(cluster, "PASSWORD") == [b"c4n4ry-old"]
+    assert_refused(admin, f"{SHOP} --rotate")
+
+
+def test_return_to_an_earlier_value_is_an_edit_also_if_another_file_has_that_value(cluster, admin):
+    write(admin, "copy.env", "PASSWORD=good")
+    admin.run_ok("secret import copy.env --service shop")
+    for value in ("good", "bad", "good"):
+        write(admin, ".env", f"PASSWORD={value}")
+        admin.run_ok(f"{SHOP} --rotate")
+        assert read(cluster, "PASSWORD") == [value.encode()]
+    admin.run_ok("secret import copy.env --service shop")

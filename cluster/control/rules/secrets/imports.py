@@ -9,18 +9,25 @@ outdated, because later imports are lost. Either way, an entry that differs may 
 replaces a value that was rotated by other means only if the user names it. If it has also leaked,
 it is certainly an old value, and is skipped as stale.
 
+A secret may also be imported from two files. The older one differs from the last import, although
+nobody has edited it. So the secret remembers a digest for each file too. Which of the two files is
+right is unclear, so the older entry replaces the value only if the user names it.
+
 Begin with `judge`. Source: ADR 0028.
 """
 
 import hmac
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.api.imports import Verdict
-from strongroom.cluster.store.records.secrets import LastImport, SecretRecord
+from strongroom.cluster.store.records.secrets import ImportedFile, LastImport, SecretRecord
+
+_MAX_FILES: Final = 4
+_FILE_ID_BYTES: Final = 8
 
 
 class Facts(NamedTuple):
@@ -31,6 +38,8 @@ class Facts(NamedTuple):
     is_current: bool
     is_last_import: bool
     """Whether the entry has the digest of the secret's last import."""
+    is_unedited: bool
+    """Whether the entry has the digest that its own file had at its last import."""
     has_leaked: bool
     may_have_lost_version: bool
     """Whether a node may hold a newer version, which a restore has lost."""
@@ -53,31 +62,57 @@ def judge(secret: SecretRecord, facts: Facts, first_version: int) -> Verdict:
         return Verdict.STALE if may_be_stale else Verdict.LEAKED
     if hook_of(secret):
         return Verdict.HOOK
-    is_unsure = may_be_stale or (not is_edit and facts.may_have_lost_version)
+    is_superseded = facts.is_unedited and not facts.is_last_import and not facts.is_named
+    is_unsure = may_be_stale or is_superseded or (not is_edit and facts.may_have_lost_version)
     return Verdict.UNSURE if is_unsure else Verdict.CHANGED
 
 
-def with_last_import(secret: SecretRecord, digest: bytes, first_version: int) -> SecretRecord:
-    """Return `secret` with its current value, whose keyed digest is `digest`, as last imported."""
-    last = LastImport(digest, secret.primary.number, first_version)
+def find_digest(secret: SecretRecord, file: bytes) -> bytes | None:
+    """Return the digest of the value that `file` had for `secret` when it was last imported."""
+    known = secret.last_import.files if secret.last_import else ()
+    return next(
+        (noted.digest for noted in known if noted.path_digest == file[:_FILE_ID_BYTES]), None
+    )
+
+
+def with_last_import(
+    secret: SecretRecord, digest: bytes, file: bytes, first_version: int
+) -> SecretRecord:
+    """Return `secret` with its current value, whose keyed digest is `digest`, as last imported.
+
+    `file` identifies the file that has the value, and is empty if that is not known.
+    """
+    files = _list_files_with(secret, file, digest)
+    last = LastImport(digest, secret.primary.number, first_version, files)
     return msgspec.structs.replace(secret, last_import=last)
 
 
 def remember(
-    secret: SecretRecord, verdict: Verdict, digest: bytes, first_version: int
+    secret: SecretRecord, verdict: Verdict, digest: bytes, file: bytes, first_version: int
 ) -> SecretRecord:
     """Return `secret` after an import has seen an entry with this `verdict` and `digest`.
 
     Only a recognised entry shows what the file has. So a refused import is refused again.
     """
     if verdict is Verdict.SAME:
-        return with_last_import(secret, digest, first_version)
+        return with_last_import(secret, digest, file, first_version)
     last = secret.last_import
     is_skipped = verdict in {Verdict.STALE, Verdict.ROLLED_BACK}
     if last is None or not is_skipped or not hmac.compare_digest(last.digest, digest):
         return secret
-    confirmed = msgspec.structs.replace(last, first_version=first_version)
+    files = _list_files_with(secret, file, digest)
+    confirmed = msgspec.structs.replace(last, first_version=first_version, files=files)
     return msgspec.structs.replace(secret, last_import=confirmed)
+
+
+def _list_files_with(secret: SecretRecord, file: bytes, digest: bytes) -> tuple[ImportedFile, ...]:
+    known = secret.last_import.files if secret.last_import else ()
+    if not file:
+        return known
+    latest = ImportedFile(file[:_FILE_ID_BYTES], digest)
+    return (latest, *(noted for noted in known if noted.path_digest != latest.path_digest))[
+        :_MAX_FILES
+    ]
 
 
 def _was_rotated_by_other_means(secret: SecretRecord) -> bool:

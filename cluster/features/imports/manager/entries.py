@@ -22,7 +22,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 _REFUSALS: Final = {
     Verdict.STALE: "is an earlier one, which a rotation has replaced",
     Verdict.ROLLED_BACK: "was rolled back after it was last imported",
-    Verdict.UNSURE: "may be stale, because the secret was rotated by other means",
+    Verdict.UNSURE: "may be stale, because the secret was set by other means, or from another file",
     Verdict.EXHAUSTED: "was not compared, because too many wrong values were",
 }
 
@@ -34,6 +34,7 @@ class Entry(NamedTuple):
     value: SecretBytes
     is_named: bool = False
     dropped: Sequence[Dropped] = ()
+    file: bytes = b""
 
 
 def as_stored(store: SealedStore, secret: SecretRecord, entry: Entry) -> Entry:
@@ -67,7 +68,7 @@ def with_note(
 ) -> SecretRecord:
     """Return `secret` after a real import has got this `verdict` for `entry`."""
     digest = ExposedValues(store).compute_digest(entry.value)
-    return imports.remember(secret, verdict, digest, store.cluster.first_version)
+    return imports.remember(secret, verdict, digest, entry.file, store.cluster.first_version)
 
 
 def check_is_edit(
@@ -93,11 +94,12 @@ def _judge(
 ) -> Comparison:
     exposed, last = ExposedValues(store), secret.last_import
     leak = exposed.explain_leak(principal, secret, entry.value, is_import=True)
+    digests = exposed.list_digests(entry.value)
     facts = imports.Facts(
         is_named=entry.is_named,
         is_current=repeated_values.is_current(store, secret, entry.value),
-        is_last_import=last is not None
-        and is_among(last.digest, exposed.list_digests(entry.value)),
+        is_last_import=last is not None and is_among(last.digest, digests),
+        is_unedited=is_among(imports.find_digest(secret, entry.file), digests),
         has_leaked=bool(leak),
         may_have_lost_version=repeated_values.may_be_outdated(store, secret),
     )

@@ -26,7 +26,7 @@ def routes(edge: Edge, imports: Imports) -> Router:
                 generator=secret.generator,
                 length=secret.length,
                 confine=secret.confine,
-                is_import=True,
+                imported_from=secret.file,
             )
             for secret in body.secrets
         ]
@@ -49,4 +49,4 @@ def routes(edge: Edge, imports: Imports) -> Router:
 
 
 def _decode(entry: api.ImportedValue | api.ComparedValue) -> Entry:
-    return Entry(entry.name, SecretBytes(entry.value), entry.named, entry.dropped)
+    return Entry(entry.name, SecretBytes(entry.value), entry.named, entry.dropped, entry.file)

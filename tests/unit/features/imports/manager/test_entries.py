@@ -35,7 +35,7 @@ def read_value(lab):
 
 
 async def create(lab, value=b"first"):
-    new = NewSecret.checked("db", {"team": "red"}, SecretBytes(value), is_import=True)
+    new = NewSecret.checked("db", {"team": "red"}, SecretBytes(value), imported_from=b"")
     await Imports(lab.requests, lab.secrets).create(lab.context(DEPLOYER), [new])
 
 

@@ -40,7 +40,9 @@ def build_imports(lab):
 
 
 def build_secret(name, value=b"hunter2", labels=RED, confine=()):
-    return NewSecret.checked(name, labels, SecretBytes(value), confine=confine, is_import=True)
+    return NewSecret.checked(
+        name, labels, SecretBytes(value), confine=confine, imported_from=b"env"
+    )
 
 
 async def create_secrets(lab, *secrets, by=DEPLOYER):
