@@ -20,8 +20,8 @@ BUGS: Final = {
     # Delivery rules.
     "confinement-skips-pins": _build_bug(
         _RESTRICTIONS,
-        "dict.fromkeys(ref.secret_id for ref in spec.references))",
-        "dict.fromkeys(ref.secret_id for ref in spec.references if not ref.version))",
+        "[reference.secret_id for reference in spec.references]",
+        "[reference.secret_id for reference in spec.references if not reference.version]",
     ),
     "reservation-needs-a-confined-secret": _build_bug(
         "cluster/control/rules/delivery/delivery.py",
