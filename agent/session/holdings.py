@@ -17,6 +17,7 @@ Source: ADR 0006.
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 from itertools import islice
 
@@ -207,7 +208,8 @@ class AssignmentState:
         }
         known = dict.fromkeys((*filter(is_id, request_ids), *self._request_ids))
         self._request_ids = tuple(islice(known, wire.REQUEST_IDS))
-        self._drop_values(keep=version_keys(self.desired.values()))
+        staged = self._staged.values.keys() | self._staged.dropped.keys()
+        self._drop_values(keep=_select_among(staged, (s.versions for s in self.desired.values())))
         return raised
 
     def work(self, revision: wire.RevisionPair, covers: Covers) -> Apply:
@@ -246,10 +248,8 @@ class AssignmentState:
         for result in results:
             if result.service_id in lasting and result.service_id in self.desired:
                 self._failed[result.service_id] = self.desired[result.service_id], result.error
-        active = (
-            service for service in self.desired.values() if not self._find_suspension(service)
-        )
-        self._staged.set_aside(unmounted - self._list_unmounted(active))
+        active = (s.versions for s in self.desired.values() if not self._find_suspension(s))
+        self._staged.set_aside(unmounted - _select_among(unmounted, active))
 
     def may_heal(self, service_id: str) -> bool:
         """Return whether a failed service may succeed on a retry with the same assignment."""
@@ -367,7 +367,7 @@ class AssignmentState:
         # Most services have all their versions in their own mount.
         outdated = (s for s in services if s.versions != self._mounted.get(s.service_id))
         keys = version_keys(outdated)
-        return keys.difference(*(keys & mounted for mounted in self._mounted.values()))
+        return keys - _select_among(keys, self._mounted.values())
 
     def _drop_values(self, keep: frozenset[wire.VersionKey]) -> None:
         self._staged.keep_only(keep)
@@ -423,6 +423,13 @@ class AssignmentState:
 def _with_leases(services: Iterable[wire.ServiceAssignment]) -> tuple[wire.ServiceAssignment, ...]:
     """Return the services that have at least one file with a lease."""
     return tuple(service for service in services if service.has_leases)
+
+
+def _select_among(
+    keys: AbstractSet[wire.VersionKey], groups: Iterable[frozenset[wire.VersionKey]]
+) -> frozenset[wire.VersionKey]:
+    """Return the `keys` that are in any of `groups`, without building the groups' union."""
+    return frozenset(key for group in groups for key in group & keys)
 
 
 def version_keys(services: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:
