@@ -224,8 +224,10 @@ class RecordHistory:
         raise errors.InvariantViolation("a watch does not end by itself")
 
     def _has_key(self, entry: Entry) -> bool:
-        """Return whether the keyring still has the key with which `entry` was encrypted."""
+        """Return whether the keyring still has a key that opens the record in `entry`."""
+        keyring = self._store.keyring
         try:
-            return peek(entry.value).epoch in self._store.keyring.epochs
+            epoch = peek(entry.value).epoch
         except errors.OpenFailed:
             return False
+        return epoch in keyring.epochs and epoch >= keyring.audit_only_below

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -152,6 +153,18 @@ async def test_history_omits_changes_encrypted_with_a_key_that_was_destroyed(lab
     with pytest.raises(HistoryGone, match=f"history starts at revision .*{past.since};"):
         await list_node_changes(store, since)
     assert await list_node_changes(store, past.since) == await list_node_changes(store, None)
+
+
+async def test_history_begins_anew_when_old_keys_are_left_only_to_the_audit_log(lab: StoreFixture):
+    """That is the keyring after the removal of an unlock key."""
+    store = await lab.open()
+    await commit(store, "create", Create(build_node_record("before")))
+    await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
+    async for _ in reseal(store):
+        pass
+    await store.replace_keyring(replace(store.keyring, audit_only_below=store.keyring.current))
+    await commit(store, "create", Create(build_node_record("after")))
+    assert [change[0] for change in await list_node_changes(store, None)] == ["after"]
 
 
 async def test_history_of_new_store_is_not_marked_truncated(lab: StoreFixture) -> None:
