@@ -3,6 +3,7 @@ interruptions. `tutorial.py` covers its normal run.
 """
 
 import json
+import os
 from collections.abc import Iterator
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tests.harness.containers import demo_claims, tutorial
 from tests.harness.containers.example import (
     LAB,
+    READER,
     prepare_user,
     run_on_host,
     run_successfully,
@@ -101,16 +103,19 @@ def test_own_service_is_told_of_its_missing_volume_and_then_gets_its_file() -> N
     waited = run_on_host(f"{secret}; {service} --timeout 10s", directory=LAB)
     assert "/run/volumes/web" in waited.stderr.splitlines()[0]
     assert "still waiting" in waited.stderr.splitlines()[0]
+    os.chown(LAB, READER, -1)  # users own their checkouts
     try:
         run_successfully(f"{copy}; {up}", directory=LAB)
         tutorial.wait_for_log("web", " /run/secrets/web-key\n")
         for command in ("service rm web", "secret rm web-key"):
             tutorial.run_in_lab_container("operator", f"strongroom {command}")
         assert "web-key" in tutorial.follow_section("add-a-service").splitlines()[-1]
-        demo_claims.check_encryption(f"docker compose down; {DEMO} distribution")
+        run_successfully(f"docker compose down; {DEMO}; {up}", directory=LAB)
+        tutorial.wait_for_log("web", " /run/secrets/web-key\n")
     finally:
         tutorial.follow_section("clean-up")
         (LAB / "docker-compose.override.yml").unlink(missing_ok=True)
+        os.chown(LAB, 0, -1)
 
 
 def test_demo_resumes_after_an_interruption_and_recovers_after_a_power_cut() -> None:
