@@ -34,7 +34,8 @@ One secret with many versions and services can take 100 KB.
 """
 
 _TOO_LONG: Final = (
-    "the list is too long for one answer; ask for pages of it with `limit` and `after`"
+    "the list is too long for one answer; filter it, or ask for pages of it with `limit` and "
+    "`after`"
 )
 
 type Entry = Mapping[str, object] | msgspec.Raw
