@@ -52,6 +52,8 @@ class Watchers:
 
     def remind(self, now_s: float) -> bool:
         """Trigger the delayed inotify events (IN_ATTRIB) that are due; return whether any were."""
+        if not self._due_s:
+            return False
         due_s = {path: at_s or now_s + REMINDER_S for path, at_s in self._due_s.items()}
         self._due_s = {path: at_s for path, at_s in due_s.items() if at_s > now_s}
         paths = sorted(due_s.keys() - self._due_s.keys())

@@ -241,7 +241,7 @@ class AssignmentState:
         """
         if complete and not any(result.error for result in results):
             self._request_ids = ()
-        self._mounted = {r.service_id: frozenset(r.mounted) for r in results if r.mounted}
+        self._mounted = {r.service_id: self._as_set(r) for r in results if r.mounted}
         self._note_in_place(results)
         unmounted = self._list_unmounted(self.desired.values())
         self._drop_values(keep=unmounted)
@@ -360,12 +360,19 @@ class AssignmentState:
         leased = filter(wire.has_lease, service.files if service.has_leases else ())
         return tuple(as_lapsed(file) for file in leased if version_key(file) not in keys)
 
+    def _as_set(self, result: wire.ServiceResult) -> frozenset[wire.VersionKey]:
+        """Return the mounted versions: the assignment's own set, if they are exactly those."""
+        service = self.desired.get(result.service_id)
+        if service is not None and result.mounted == service.sorted_versions:
+            return service.versions
+        return frozenset(result.mounted)
+
     def _list_unmounted(
         self, services: Iterable[wire.ServiceAssignment]
     ) -> frozenset[wire.VersionKey]:
         """Return the versions that `services` refer to, and that are in no service's mount."""
-        # Most services have all their versions in their own mount.
-        outdated = (s for s in services if s.versions != self._mounted.get(s.service_id))
+        # Most services have all their versions in their own mount; see `_as_set`.
+        outdated = (s for s in services if s.versions is not self._mounted.get(s.service_id))
         keys = version_keys(outdated)
         return keys - _select_among(keys, self._mounted.values())
 
@@ -429,7 +436,7 @@ def _select_among(
     keys: AbstractSet[wire.VersionKey], groups: Iterable[frozenset[wire.VersionKey]]
 ) -> frozenset[wire.VersionKey]:
     """Return the `keys` that are in any of `groups`, without building the groups' union."""
-    return frozenset(key for group in groups for key in group & keys)
+    return frozenset(key for group in groups for key in group & keys) if keys else frozenset()
 
 
 def version_keys(services: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:

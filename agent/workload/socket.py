@@ -74,9 +74,9 @@ class WorkloadServer:
         same name reused the directory, that program could reach the new socket.
         """
         with suppress(FileNotFoundError):
-            for directory in list(self._directory.iterdir()):
-                if directory.name not in names:
-                    shutil.rmtree(directory)
+            # Each delivery calls this, and a Path for each of a node's services would be costly.
+            for name in set(os.listdir(self._directory)).difference(names):  # noqa: PTH208
+                shutil.rmtree(self._directory / name)
 
     def make_directory(self, name: str) -> None:
         """Create the socket directory for a new service. Raises OSError if it already exists."""

@@ -348,8 +348,10 @@ def _build_file(
 
 def difference(sent: Assignments, desired: Assignments) -> Difference:
     """Return what changed from `sent` to `desired`."""
-    changed = tuple(new for key, new in sorted(desired.items()) if sent.get(key) != new)
-    return Difference(changed, tuple(sorted(sent.keys() - desired.keys())))
+    # An unchanged assignment is usually the same object, which needs no comparison of its files.
+    changed = [i for i, new in desired.items() if (old := sent.get(i)) is not new and old != new]
+    removed = sent.keys() - desired.keys()
+    return Difference(tuple(desired[i] for i in sorted(changed)), tuple(sorted(removed)))
 
 
 def versions_of(assignments: Iterable[wire.ServiceAssignment]) -> frozenset[wire.VersionKey]:
