@@ -25,6 +25,10 @@ ALLOWED = {
         "they are `SecretBytes`, which compare in constant time"
     ),
     "cluster/manager/recovery/new_authorities.py: half.verifier in verifiers": "the same",
+    "cluster/control/rules/secrets/imports.py: noted.path_digest == file[:_FILE_ID_BYTES]": (
+        "of the path of an imported file, which the caller has named; no right follows from it"
+    ),
+    "cluster/control/rules/secrets/imports.py: noted.path_digest != latest.path_digest": "the same",
     "cluster/backup/due.py: saved.get(name, digest) != digest": "both are the store's own",
     "cluster/control/operations/image_signatures.py: digest in signature.digests": (
         "public digests of images, in a search"
