@@ -91,7 +91,8 @@ The long form of a secret or config is a list of these options, separated by com
 | `uid=N`, `gid=N` | the file's owner and group | those of the service |
 | `mode=MODE` | the file's permissions, in octal | `0440` |
 | `version=N` | pin a secret to one version | `primary`, which follows rotations |
-| `previous` | during an overlap, also deliver a secret's old version, as `FILE.previous` | off |
+| `previous` | also deliver a secret's old version as `FILE.previous`, until the overlap ends \
+or, without one, until the next rotation | off |
 | `on-lease-loss=wipe` | delete the file if the node reaches no manager within the lease | `keep` |
 | `lease=TIME` | with `wipe`: the length of the lease, from 30s to 24h | `60s` |"""
 _SETTINGS = "[Configuration](../config.md) describes the settings of the `--config` file."

@@ -29,6 +29,8 @@ _COMMAND = r"""(?x)
 """
 _NOTES = r"( \([^`]*\))?"
 """Matches the end of a message, where notes such as a request's id may follow in brackets."""
+_NEXT_STEP = r" then [^`;]*(;|$)"
+"""Matches a further step that has no command, and so reads well in a row of its own."""
 _ALTERNATIVE = r" (or|then)( [^\s;`]+){2,}"
 WORD = re.compile(r"\(request \S+|(?:--[\w-]+|<) (?:[A-Z]{2}|\S+=)\S*|(?:`[^`]*`|\S)+")
 """Matches what stays on one line: a request's id, a flag with its value, quoted code, or a word."""
@@ -88,16 +90,17 @@ def lay_out_error(line: str) -> list[str]:
 
 
 def _find_final_commands(line: str) -> list[re.Match[str]]:
-    """Return the commands that end a sentence, or that an alternative with such a command follows.
+    """Return the commands that end a sentence or a step, or that an alternative follows.
 
-    On a line of its own, any other command would cut its sentence in two.
+    The alternative must have such a command too. On a line of its own, any other command would cut
+    its sentence in two.
     """
     final: list[re.Match[str]] = []
     for found in reversed([*re.finditer(_COMMAND, line)]):
         rest = line[found.end() :]
         ends_sentence = re.search("[;.?]", found["punctuation"]) or re.fullmatch(_NOTES, rest)
         alternative = line[found.end() : final[0].start()] if final else ""
-        if ends_sentence or re.fullmatch(_ALTERNATIVE, alternative):
+        if ends_sentence or re.match(_NEXT_STEP, rest) or re.fullmatch(_ALTERNATIVE, alternative):
             final.insert(0, found)
     return final
 

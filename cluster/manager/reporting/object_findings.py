@@ -25,6 +25,7 @@ from strongroom.cluster.control.rules.rollouts import outcomes, rollouts
 from strongroom.cluster.control.rules.rollouts.progress import can_go_back
 from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
 from strongroom.cluster.control.rules.rotations.schedules import (
+    can_generate_again,
     is_due_soon_after,
     is_rotated_by_hand,
 )
@@ -553,11 +554,10 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
     already.
     """
     is_primary_exposed = has_leaked(secret.primary)
-    separator = " " if is_primary_exposed else ": "
     entries = exposed_parts.find_entries(view, secret) if is_primary_exposed else []
     finding = findings.unhealthy(
         Code.SECRET_EXPOSED,
-        f"secret {secret.name}{separator}{must_rotate(secret)}",
+        f"secret {secret.name} {must_rotate(secret)}",
         findings.about("secret", secret.name),
         step=exposed_parts.PART_ADVICE if entries else "",
         see=f"secret versions {secret.name}",
@@ -565,10 +565,12 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
     if entries:
         fixes = exposed_parts.list_part_fixes(principal, secret, entries)
         return _with_fixes(finding, principal, secret.labels, fixes)
-    # A generated value for a secret without a schedule would be one that no third party knows.
+    # In place of an entered value, a generated one would be unknown to the third party.
     when, source = "Replace the credential where it is checked, then store the new value", "FILE"
     if secret.schedule is not None:
         when, source = "Rotate it as its schedule would", "--generate"
+    elif can_generate_again(secret):
+        when, source = "Generate a new value, as for the present one", "--generate"
     if is_rotated_by_hand(secret):
         when = "Let the application encrypt its data again by its own procedure, then store the key"
         source = "FILE"

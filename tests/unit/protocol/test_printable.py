@@ -40,6 +40,14 @@ def test_command_stands_unbroken_and_without_punctuation_on_its_own_line(command
     assert lines == ["fix it with:", f"    {command}", "  then retry"]
 
 
+def test_command_before_a_further_step_gets_its_own_line():
+    assert show("detach it with `sudo a b`, then do the rest") == [
+        "detach it with:",
+        "    sudo a b",
+        "  then do the rest",
+    ]
+
+
 def test_command_within_a_sentence_stays_there_unbroken():
     assert show("first run `strongroom node ls` as root, or `strongroom status` here", 29) == [
         "first run",

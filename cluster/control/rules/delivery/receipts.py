@@ -163,6 +163,8 @@ def must_rotate(secret: secrets.SecretRecord) -> str:
 
     There is a warning if an exposed version may still work. If the primary version is not exposed,
     the warning only asks to retire the exposed versions. A leaked primary version has one too.
+
+    Every warning continues a sentence whose subject is the secret, such as "secret db" or "It".
     """
     caution = f"; {read_once.ENCRYPT_FIRST}" if read_once.is_key(secret.labels) else ""
     if secret.primary.leaked and secret.primary.exposed_at is None:
@@ -174,7 +176,7 @@ def must_rotate(secret: secrets.SecretRecord) -> str:
     if any(version.state is secrets.VersionState.PRIMARY for version in exposed):
         return f"must be rotated: {why}{caution}"
     numbers = ", ".join(str(version.number) for version in exposed)
-    return f"version {numbers} must be retired: {why}"
+    return f"has version{'s' if exposed[1:] else ''} {numbers}, which must be retired: {why}"
 
 
 def _describe_exposure(holders: set[str]) -> str:

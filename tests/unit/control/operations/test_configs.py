@@ -403,7 +403,7 @@ async def test_service_must_attach_every_config_that_its_template_inserts(lab: C
     await create_config(lab, "plain")
     await lab.create_secret("plain")
     conf, secret = build_reference("app.conf", config=True), build_reference("plain", target="pw")
-    advice = r"add --config plain --config ca \(in an update: --config-add plain --config-add ca\)"
+    advice = r"add --config plain --config ca \(in an update: --config-add plain --config-add ca, "
     with pytest.raises(InvalidReference, match=advice):
         await lab.create_service("web", references=(conf, secret))
     await create_template(lab, b"x", "nested")

@@ -140,7 +140,7 @@ async def test_compromised_version_that_a_service_pins_is_still_flagged_after_a_
     response = await lab.evictions.evict(lab.context(), NODE, Eviction())
     assert get_outcomes(response) == {"db": "must be rotated"}
     assert lab.secrets.inspect(AUDITOR, "db")["must_rotate"] == (
-        f"version 1 must be retired: node {NODE} was evicted"
+        f"has version 1, which must be retired: node {NODE} was evicted"
     )
 
 
@@ -158,10 +158,13 @@ async def test_eviction_rotates_secrets_that_have_a_rotation_schedule_and_lists_
     response = await evictions.evict(lab.context(), NODE, Eviction())
     assert [name for name, _ in rotations.requests] == ["db"]
     assert get_outcomes(response)["key"] == "must be rotated"
-    assert get_outcomes(response)["db"] in {"rotating", "nothing to do"}
+    row = response.body["secrets"][0]
+    assert (row["outcome"], row["versions"]) == ("rotating", [1]), "although it has ended already"
+    assert (response.body["rotating"], response.body["settled"]) == (1, 0)
     assert get_secret(lab, "db").primary.number == 2
     again = await evictions.evict(lab.context(), NODE, Eviction())
     assert len(rotations.requests) == 1, "its primary was never on the node"
+    assert get_outcomes(again)["db"] == "nothing to do"
     assert again.body["operation"] == response.body["operation"]
 
 
@@ -202,6 +205,22 @@ async def test_repeating_an_eviction_starts_no_second_rotation(lab: DispatchLab)
     assert rotating.secret.primary.number == 2
     assert get_outcomes(await evictions.evict(lab.context(), "n1", Eviction()))["db"] != "rotating"
     assert len(lab.view.rotations) == 1
+
+
+async def test_rotation_that_fails_before_the_report_is_still_one_to_follow(lab: DispatchLab):
+    """`node evict` exits with 1 if a row goes from "rotating" to "must be rotated"."""
+
+    class FailingAtOnce:
+        async def start(self, context, name):
+            return Result(202, {})
+
+    await join_node_with_secrets(lab, "db")
+    await add_schedule(lab, "db")
+    evictions = Evictions(lab.requests, lab.nodes, FailingAtOnce())
+    response = await evictions.evict(lab.context(), NODE, Eviction())
+    assert get_outcomes(response) == {"db": "rotating"}
+    (row,) = (await lab.exposure.of_node(AUDITOR, NODE))["secrets"]
+    assert (row["outcome"], row["is_primary"]) == ("must be rotated", True)
 
 
 async def test_repeating_an_interrupted_eviction_finishes_it(lab: DispatchLab) -> None:
