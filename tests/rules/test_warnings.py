@@ -31,7 +31,7 @@ REASONS = {
         "tolerate no failure|no context is current",
     ),
     "the command has destroyed or taken away something, and says what": (
-        "^(attached|detached|added|removed) |^to undo: |its files are erased",
+        "^(attached|detached|added|removed|changed) |^to undo: |its files are erased",
         "--keep 0 destroys",
         "once that retires, the undo works only|--rotate replaces it with the file's value",
         "loses its files|has no files until|no other node can take over",
