@@ -326,9 +326,7 @@ class Table[R: Record](Poisonable):
         self.check()
         if not record_ids:  # the usual case of many lookups
             return ()
-        return tuple(
-            self.rows[record_id] for record_id in sorted(record_ids) if record_id in self.rows
-        )
+        return tuple(filter(None, map(self.rows.get, sorted(record_ids))))
 
     def __len__(self) -> int:
         self.check()

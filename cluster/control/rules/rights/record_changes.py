@@ -179,6 +179,8 @@ def _compare_versions(
 def _compare_version(
     old: secrets.SecretVersion | None, new: secrets.SecretVersion
 ) -> Iterator[_Difference]:
+    if old == new:  # nearly all of a secret's versions
+        return
     setting = f"version {new.number}"
     old_state, new_state = None if old is None else _get_state(old), _get_state(new)
     if new_state in {"retired", "destroyed"} and new_state != old_state:
