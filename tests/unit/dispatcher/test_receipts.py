@@ -232,6 +232,23 @@ async def test_lagging_manager_cannot_deliver_a_secret_to_a_node_that_is_no_long
     assert len(lab.view.receipts) == 0
 
 
+async def test_slow_write_of_an_ack_does_not_undo_what_the_nodes_next_session_reported(
+    lab: DispatchLab, stores: StoreFixture
+) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
+    async with run_lagging_manager(lab, stores) as (behind, engine):
+        async with lab.connect_agent(node_id) as agent:
+            await agent.acknowledge(await agent.link.next(wire.Snapshot))
+        outdated = build_ack(service_id, lab.key_of("db"), error="outdated")
+        recording = asyncio.create_task(behind.receipts.acknowledge(node_id, outdated, {}))
+        await asyncio.sleep(0)
+        engine.flowing.set()
+        is_recorded = await recording
+    await lab.store.barrier()
+    assert get_task_status(lab).error == ""
+    assert not is_recorded
+
+
 async def test_delivery_to_several_nodes_is_recorded_for_all_except_an_evicted_node(
     lab: DispatchLab,
 ) -> None:
