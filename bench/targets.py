@@ -140,6 +140,8 @@ _TARGETS: Final[dict[str, Target]] = {
     IN_GROUPS_GROWTH: Target(AT_MOST, 1.3),
     SECRETS_GROWTH: Target(AT_MOST, 1.2),
     SERVICES_GROWTH: Target(AT_MOST, 1.2),
+    "cost per delivery, 5000 files on the node over 500": Target(AT_MOST, 1.3),
+    "cost per secret of an eviction, 5000 secrets over 500": Target(AT_MOST, 1.3),
     SLOWEST_VIEW: Target(AT_MOST, 300),
     **{LONGEST_STRETCH.format(*of): Target(AT_MOST, 200) for of in ((5, 10), (50, 1), (1, 10))},
     **_BESIDE_RELEASE,
