@@ -60,6 +60,19 @@ async def test_brief_row_has_the_primary_version_and_no_empty_field(lab: Control
     }
 
 
+async def test_cached_brief_row_names_only_the_services_that_its_reader_may_see(lab: ControlLab):
+    await create_red_secret_and_service(lab)
+    await lab.create_service("backup", "db")
+
+    def read_usage(reader):
+        (text,) = lab.secrets.list_json(reader, WHOLE, form="row").entries
+        row = json.loads(bytes(text))
+        return row["used_by"], row.get("used_by_others")
+
+    assert read_usage(AUDITOR) == (["backup", "web"], None)
+    assert read_usage(DEPLOYER) == (["web"], 1)
+
+
 async def test_cached_secret_list_reflects_every_change_and_the_rights_of_each_reader(
     lab: ControlLab,
 ):
