@@ -90,7 +90,7 @@ def measure_agent_in_container() -> dict[str, boot.BootTimes]:
     """
     what = "volumes, agent in a container"
     found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
-    run_successfully(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")
+    run_successfully(f"./small-cluster start --key /{KEY.relative_to(ROOT)}\n")
     SPEC.unlink()
     found[f"2 {what}, no {SPEC.name}"] = boot.measure_boots(2, "db", rounds=1)
     return found

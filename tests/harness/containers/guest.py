@@ -29,11 +29,11 @@ def try_in_cluster_dir(command: str) -> subprocess.CompletedProcess[str]:
     return run_on_host(command, directory=LAB / SMALL_CLUSTER)
 
 
-def install_cluster(flags: str = "--own-project") -> None:
+def install_cluster(flags: str = "", project: str = "") -> None:
     """Start a new small cluster, and the container `app` with its secret."""
     run_in_cluster_dir(
         "rm -f /mnt/usb/unlock.key",
-        f"{START} {flags}",
+        f"STRONGROOM_PROJECT={project} {START} {flags}",
         f"printf {VALUE} | strongroom secret create key",
         "strongroom service create app --secret key",
     )

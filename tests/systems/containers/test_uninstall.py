@@ -146,7 +146,7 @@ def test_uninstall_deletes_nothing_until_confirmed_and_can_resume_after_a_kill()
         f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*"
     )
     before = take_inventory()
-    guest.install_cluster("--own-project --unlock file")
+    guest.install_cluster("--unlock file")
     installed = take_inventory()
     assert "app uses app" in try_in_cluster_dir(UNINSTALL).stderr
     run_in_cluster_dir("docker stop app")
@@ -210,7 +210,7 @@ def test_uninstall_finishes_after_every_container_and_image_was_removed():
 
 
 def test_uninstall_keeps_the_compose_lab_and_saved_connections_to_other_clusters():
-    guest.install_cluster(flags="")
+    guest.install_cluster(project="strongroom")
     run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
     assert (
         "STRONGROOM_PROJECT=strongroom "

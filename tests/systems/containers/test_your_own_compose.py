@@ -60,7 +60,7 @@ pytestmark = pytest.mark.usefixtures("without_lab")
 
 START = "./small-cluster start --key"
 SHARED = "strongroom"
-"""The Compose project name of the lab, which a small cluster has without `--own-project`."""
+"""The Compose project name of the lab, which was a small cluster's default up to 0.9.0."""
 
 
 def expect_refusal(script: str) -> str:
@@ -444,10 +444,8 @@ def test_restoring_a_backup_on_a_new_machine_delivers_the_applications_secret_fi
     run_successfully("./small-cluster compose down --volumes --timeout 2")
     assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
     remove_cluster()
-    run_successfully(
-        "./small-cluster compose up --no-start m1"
-    )  # the default name is that of 0.3.0
-    assert f"{SHARED}_m1-data" in run_successfully("docker volume ls -q")
+    run_successfully("./small-cluster compose up --no-start m1")
+    assert f"{CLUSTER}_m1-data" in run_successfully("docker volume ls -q")
     run_successfully("./small-cluster compose down --volumes")
     key = KEY.read_text()
     assert "never overwritten" in expect_refusal(f"{START} /mnt/usb/unlock.key --own-project")

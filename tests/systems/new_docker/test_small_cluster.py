@@ -71,7 +71,7 @@ def cluster():
     (HERE / "passwd").write_text(Path("/etc/passwd").read_text() + account)
     machine.ok(f"mount --bind {HOME}/passwd /etc/passwd")
     plug_in()
-    type_in(f"{START} --own-project --unlock file")
+    type_in(f"{START} --unlock file")
     yield
     machine.ok("umount /etc/passwd")
     CONTAINERD_STORE.unlink()
