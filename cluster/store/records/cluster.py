@@ -178,6 +178,12 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     This is set when `service_ttl_s` is reduced, because existing certificates are not shortened.
     """
+    inherited_until: float = 0.0
+    """When this incarnation began, or the time of the newest version then, if that is later.
+
+    It is later if the former clock was ahead. The field is 0 in the first incarnation, and in one
+    that began before store format 9.
+    """
 
     @property
     def service_ids(self) -> IdRange:

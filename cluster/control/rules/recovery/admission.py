@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strongroom.cluster.control.rules.recovery import nodes_ahead
-from strongroom.cluster.control.rules.recovery.restored import after_lost
+from strongroom.cluster.control.rules.recovery.restored import next_incarnation
 from strongroom.cluster.pki.renewal import may_return
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, Outage
@@ -67,13 +67,7 @@ def accept_report(
     stored, steps = view.cluster[CLUSTER_ID], list[Step]()
     cluster = before = stored.record
     if nodes_ahead.needs_incarnation(view, node):
-        cluster = replace(
-            before,
-            incarnation_counter=max(before.incarnation_counter + 1, int(now_s)),
-            incarnation_unique=draw_id(),
-            first_version=after_lost(view, now_s),
-            previous_incarnation=str(before.incarnation),
-        )
+        cluster = next_incarnation(view, now_s, draw_id(), is_complete=False)
         revert = nodes_ahead.Revert(str(cluster.incarnation), before.first_version)
         steps += [Replace(stored, cluster), nodes_ahead.write_revert(view, revert)]
     if (status := view.node_statuses.get_intact(node.id)) is not None:

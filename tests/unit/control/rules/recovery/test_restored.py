@@ -1,17 +1,22 @@
 """After a backup is restored, no task is moved and no password changed until the nodes are back."""
 
+from datetime import timedelta
+from types import SimpleNamespace
+
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules.exposure.eviction_report import eviction_outcomes
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.control.rules.rotations import reports
+from strongroom.cluster.manager.storage.migration import NewIncarnation
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.steps import Remove, Write
 from tests.unit.control.duties.rotation_steps import rotate_with_overlap
-from tests.unit.control.lab import ADMIN, ControlLab
+from tests.unit.control.lab import ADMIN, MANAGER, ControlLab
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
@@ -164,3 +169,33 @@ async def test_rotation_that_a_restore_has_paused_names_the_step_that_resumes_it
     assert "`strongroom backup lost --resume`" in report()["detail"]
     await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
     assert (report()["outcome"], report().get("is_paused")) == ("rotating", None)
+
+
+@pytest.mark.parametrize(
+    "restored_after_s", [0.2, -3600], ids=["in the same second", "with a clock that is behind"]
+)
+async def test_version_in_the_backup_never_counts_as_a_replacement_for_a_lost_one(
+    lab: ControlLab, restored_after_s: float
+):
+    def get(name: str):
+        return lab.view.secret_by_name(name).record
+
+    def is_new(name: str) -> bool:
+        return restored.is_new_version(lab.view, get(name).primary)
+
+    lab.clock.advance(1.5 - lab.clock.now_s() % 1)
+    await lab.create_secret("old")
+    lab.clock.jump(lab.clock.now() + timedelta(seconds=restored_after_s))
+    new = NewIncarnation(SimpleNamespace(manager_id=MANAGER), "", lab.clock, lab.entropy, False)
+    await new.begin_in(lab.store, lambda _view, steps: Write(tuple(steps)))
+
+    assert not is_new("old")
+    assert not restored.is_replaced(lab.view, get("old"), lost_number=2)
+    lab.clock.advance(0.1)
+    if restored_after_s > 0:
+        await lab.create_secret("later")
+        assert is_new("later")
+    lab.clock.advance(2)
+    assert not restored.is_inherited(lab.view, lab.clock.now_s()), "a new request must not wait"
+    await lab.secrets.rotate(lab.context(), "old", SecretBytes(b"next"))
+    assert is_new("old")

@@ -62,7 +62,7 @@ EXCLUDED_FIELDS = {
     "is the managers' bookkeeping or report, and no lasting setting": {
         "ClusterRecord": "incarnation_counter incarnation_unique previous_incarnation alive_at "
         "outages first_version root_key_at root_key_since root_key_fresh "
-        "longer_certificates_end_at",
+        "longer_certificates_end_at inherited_until",
         "Directory": "failure doubts warnings",
         "JoinTokenRecord": "creator",
         "ManagerRecord": "renewed_in backup unlocked_by unlock_keys source_key_id hook_files",
