@@ -44,6 +44,24 @@ def list_logouts(view: View) -> list[Step]:
     ]
 
 
+def check_restrictions(before: SignOnRecord, after: SignOnRecord) -> None:
+    """Raise Conflict if the new settings leave out a restriction on who may log in."""
+
+    def list_restrictions(sign_on: SignOnRecord) -> set[str]:
+        given = {
+            "--require-group": sign_on.required_groups,
+            "--require-domain": sign_on.required_domains,
+            "--person-filter": sign_on.directory and sign_on.directory.person_filter,
+        }
+        return {flag for flag, value in given.items() if value}
+
+    if dropped := list_restrictions(before) - list_restrictions(after):
+        raise Conflict(
+            f"the new settings lack {_join(list(dropped))}, so more people could log in; repeat "
+            "the values that `strongroom sign-on show` prints, or add --restrictions-rm"
+        )
+
+
 def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) -> list[str]:
     """Return warnings about side effects of replacing the sign-on settings."""
     people = [stored.record for stored in _list_people(view)]
@@ -68,12 +86,9 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
     if before is not None:
         dropped: dict[str, object] = {
             "--client-secret-file": before.client_secret and not after.client_secret,
-            "--require-group": before.required_groups and not after.required_groups,
-            "--require-domain": before.required_domains and not after.required_domains,
         }
         if (old := before.directory) and (new := after.directory):
             dropped["--full-schema"] = old.full_schema and not new.full_schema
-            dropped["--person-filter"] = old.person_filter and not new.person_filter
         if flags := [flag for flag, is_dropped in dropped.items() if is_dropped]:
             warnings.append(
                 f"the former {_join(flags)} no longer applies: this command replaces all settings"

@@ -97,6 +97,11 @@ def add_commands(parser: Parser) -> None:
         metavar="DOMAIN",
         help="only people with a verified email address in this domain may log in; repeatable",
     )
+    connected.add_switch(
+        "--restrictions-rm",
+        help="remove a current --require-group, --require-domain or --person-filter that this "
+        "command leaves out, instead of refusing",
+    )
     connected.add_argument(
         "--ttl",
         type=duration,
@@ -194,6 +199,7 @@ def _set_provider(args: Namespace, authorities: str) -> api.SignOnSettings:
         required_groups=tuple(args.require_group),
         required_domains=tuple(args.require_domain),
         dry_run=args.dry_run,
+        remove_restrictions=args.restrictions_rm,
     )
     return connect(args).send(api.set_sign_on(body=draft.without_defaults()))
 

@@ -56,7 +56,9 @@ def _settings_routes(edge: Edge, sign_on: SignOn) -> Router:
             required_groups=tuple(body.required_groups),
             required_domains=tuple(domain.lower() for domain in body.required_domains),
         )
-        return await sign_on.set(context, record, dry_run=body.dry_run)
+        return await sign_on.set(
+            context, record, dry_run=body.dry_run, may_widen=body.remove_restrictions
+        )
 
     router.write(api.remove_sign_on)(sign_on.remove)
     router.write(api.admit_operator)(sign_on.admit)

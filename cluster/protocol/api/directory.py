@@ -15,6 +15,9 @@ class DirectoryDraft(Body):
 
     `authorities` holds the CA certificates (PEM) for verifying the servers. If it is empty, each
     manager uses its system's CAs. With `dry_run`, nothing is saved.
+
+    Settings that omit the current `required_groups`, `required_domains` or `person_filter` are
+    refused, unless `remove_restrictions` is true.
     """
 
     urls: Sequence[str]
@@ -33,6 +36,7 @@ class DirectoryDraft(Body):
     person_filter: str = ""
     id_attribute: str = ""
     dry_run: bool = False
+    remove_restrictions: bool = False
 
 
 class PasswordLogin(Body):

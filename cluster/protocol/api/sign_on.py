@@ -22,7 +22,8 @@ class SignOnDraft(Body):
     `scopes` lists the OAuth scopes to request. The default depends on what the provider supports.
 
     If `required_groups` is given, a user must be in one of these groups. If `required_domains` is
-    given, a user needs a verified email address in one of these domains.
+    given, a user needs a verified email address in one of these domains. Settings that omit such
+    a restriction of the current ones are refused, unless `remove_restrictions` is true.
 
     No response ever contains `client_secret`.
     """
@@ -42,6 +43,7 @@ class SignOnDraft(Body):
     required_groups: Sequence[str] = ()
     required_domains: Sequence[str] = ()
     dry_run: bool = False
+    remove_restrictions: bool = False
 
 
 class Login(Body):

@@ -116,6 +116,7 @@ def set_directory(args: Namespace, authorities: str) -> SignOnSettings:
         person_filter=args.person_filter,
         id_attribute=args.id_attribute,
         dry_run=args.dry_run,
+        remove_restrictions=args.restrictions_rm,
     )
     return connection.send(api.set_directory(body=draft.without_nulls().without_defaults()))
 

@@ -48,8 +48,9 @@ class ProviderCluster:
     def context(self, principal: Principal = ADMIN) -> RequestContext:
         return RequestContext(principal, self.parts.entropy.id(), "")
 
-    async def connect(self, **settings: Any) -> list[str]:
-        result = await self.sign_on.set(self.context(), self.provider.record(**settings))
+    async def connect(self, *, may_widen: bool = False, **settings: Any) -> list[str]:
+        record = self.provider.record(**settings)
+        result = await self.sign_on.set(self.context(), record, may_widen=may_widen)
         return result.body["warnings"]
 
     def issue_token(self, name: str, **claims: Any) -> tuple[str, bytes]:

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.operations import OPERATORS_PER_WRITE
-from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.store.records.members import OperatorRole
 from tests.servers.features.sign_on.provider_cluster import cluster
 
@@ -29,11 +29,24 @@ async def test_login_outside_required_groups_or_domains_is_refused(cluster, monk
     assert list(cluster.parts.store.view.operators.rows) == ["ada"]
     assert (await cluster.login("bob", **right))["role"] == "member"
     assert (await cluster.login("carol", groups=["root"], email_verified=True))["role"] == "admin"
-    loss, warning = await cluster.connect(required_groups=("staff",), admin_group="root")
+    (loss,) = await cluster.connect(required_groups=("staff",), admin_group="root", may_widen=True)
     assert "lose access" in loss
     assert loss.endswith(": bob-example.org") is True
-    assert "--require-domain no longer applies" in warning
     monkeypatch.setattr(admission, "check_requirements", lambda *_: None)
+    assert (await cluster.login("eve"))["role"] == "member"
+
+
+@pytest.mark.threat("T-156")
+@pytest.mark.parametrize(
+    "restriction", [{"required_groups": ("staff",)}, {"required_domains": ("example.com",)}]
+)
+async def test_forgotten_restriction_lets_nobody_in(cluster, restriction):
+    await cluster.connect(**restriction)
+    with pytest.raises(Conflict, match="--restrictions-rm"):
+        await cluster.connect(ttl_s=600.0)
+    with pytest.raises(PermissionDenied):
+        await cluster.login("eve")
+    await cluster.connect(may_widen=True)
     assert (await cluster.login("eve"))["role"] == "member"
 
 

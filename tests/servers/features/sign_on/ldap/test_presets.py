@@ -71,7 +71,7 @@ async def test_active_directory_primary_group_grants_access_only_with_full_schem
     await cluster.connect(required_groups=[users], full_schema=True)
     assert await cluster.run_check() == []
     assert cluster.get_access(login) == {"all"}
-    await cluster.connect()
+    await cluster.connect(remove_restrictions=True)
     await cluster.run_check()
     assert cluster.get_access(login) == set()
 

@@ -59,7 +59,9 @@ async def test_posix_users_and_groups_are_recognised_only_with_full_schema_flag(
     assert cluster.get_access(pat) == {"ops"}
     assert (await cluster.connect(full_schema=True, required_groups=[ops]))["warnings"] == []
 
-    assert "leave team ops: bob" in " ".join((await cluster.connect())["warnings"])
+    assert "leave team ops: bob" in " ".join(
+        (await cluster.connect(remove_restrictions=True))["warnings"]
+    )
     await cluster.run_check()
     assert cluster.get_access(bob) == set()
     assert cluster.get_access(pat) is None
@@ -103,7 +105,7 @@ async def test_empty_group_can_be_configured_and_filled_later(cluster):
         {"admin_group": later},
         {"required_groups": [later], "admin_group": later},
     ):
-        warnings = (await cluster.connect(**settings))["warnings"]
+        warnings = (await cluster.connect(**settings, remove_restrictions=True))["warnings"]
         assert any("finds no person in the group cn=later" in warning for warning in warnings)
     cluster.server.change(later, "add", "member", bob)
     assert cluster.get_access(await cluster.login("bob")) == {"admin"}
