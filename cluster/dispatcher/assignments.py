@@ -165,20 +165,22 @@ class Assigned:
         self, view: View, task: services.TaskRecord, service: services.ServiceRecord
     ) -> wire.ServiceAssignment:
         """Return the assignment of `task`, which belongs to `service`."""
-        stamp, earlier = view.service_stamp(service.id), view.holds.spec(task)
-        last = self._last.get(service.id)
+        holds, last = view.holds, self._last.get(service.id)
+        stamp, earlier = view.service_stamp(service.id), holds.spec(task)
         if (
             last is not None
             and last.stamp is stamp
             and last.earlier is earlier
-            and last.held == view.holds.versions(task, last.secret_ids)
+            and last.held == holds.versions(task, last.secret_ids)
         ):
             return last.assignment
         references = (earlier or service).spec.references
         secret_ids = frozenset(reference.secret_id for reference in references)
-        held = view.holds.versions(task, secret_ids)
+        held = holds.versions(task, secret_ids)
         sources = tuple(_find_source(view, reference, held) for reference in references)
         assignment = _build_assignment(service, earlier, sources)
+        if last is not None and last.assignment == assignment:
+            assignment = last.assignment  # the sessions have sent that object
         if last is None and len(self._last) >= MAX_CACHED:
             self._last.clear()
         self._last[service.id] = _Cached(assignment, stamp, earlier, secret_ids, held)

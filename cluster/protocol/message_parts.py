@@ -54,6 +54,8 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
 
     The result contains an empty Ack only if `ack` itself is empty.
     """
+    if encoded_bytes(ack) <= PART_BYTES:
+        return [ack]
     items: tuple[wire.ServiceResult | str, ...] = (*ack.dropped, *ack.services)
     return [
         wire.Ack(
