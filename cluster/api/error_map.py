@@ -83,24 +83,9 @@ async def _cluster_error(request: Request, error: Exception) -> Response:
     return error_response(error, {REVISION_HEADER: revision()} if revision else None)
 
 
-async def _validation_error(_request: Request, error: Exception) -> Response:
-    if not isinstance(error, RequestValidationError):
-        raise error
-    where = sorted({_describe_location(item["loc"]) for item in error.errors() if item.get("loc")})
-    return error_response(
-        errors.InvalidRequest(f"the request is not valid in its {' and '.join(where) or 'form'}")
-    )
-
-
-def _describe_location(location: tuple[int | str, ...]) -> str:
-    """Describe which part of a request failed validation, without quoting the client's input.
-
-    A query parameter's name is safe to show, because it comes from the API's declaration. A key in
-    the body comes from the client, and is left out.
-    """
-    if location[0] == "query" and len(location) > 1:
-        return f"query parameter `{location[1]}`"
-    return str(location[0])
+async def _validation_error(_request: Request, _error: Exception) -> Response:
+    """Refuse a request whose path does not have the declared types, without quoting it."""
+    return error_response(errors.InvalidRequest("the request is not valid in its path"))
 
 
 async def _http_error(request: Request, error: Exception) -> Response:

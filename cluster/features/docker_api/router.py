@@ -12,12 +12,12 @@ from starlette.responses import Response
 from strongroom.cluster.api.bodies import convert_body, decode_body
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.error_map import json_response
+from strongroom.cluster.api.queries import refuse_unknown_parameters
 from strongroom.cluster.api.router import (
     Register,
     Router,
     Stream,
     pass_request,
-    refuse_unknown_parameters,
 )
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.control.requests import RequestContext

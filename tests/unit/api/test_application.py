@@ -5,11 +5,11 @@ error handlers.
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Any
 
 import pytest
 import structlog
-from fastapi import APIRouter, FastAPI, Query, Request
+from fastapi import APIRouter, FastAPI, Request
 from fastapi.routing import APIRoute
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
@@ -17,6 +17,7 @@ from starlette.responses import Response
 from strongroom.cluster.api.application import application
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import Router, operation_of
+from strongroom.cluster.protocol.api.declaration import operation
 from strongroom.cluster.store.records.services import FailureAction
 from tests.harness.components.applications import build_mocked_applications
 from tests.unit.api.lab import ApiLab, send_request
@@ -72,12 +73,24 @@ def build_recording_app(calls: list[dict[str, Any]]) -> FastAPI:
     """
     router = Router()
 
-    @router.get("/plain/{name}")
+    @operation("GET", "/plain/{name}")
+    def declared(
+        name: str,
+        *,
+        text: str = "none",
+        label: Sequence[str] = (),
+        keep: int | None = None,
+        wait_s: float = 0.5,
+        action: FailureAction | None = None,
+    ) -> dict[str, object]: ...
+
+    @router.public(declared)
     async def plain(
         request: Request,
         name: str,
+        *,
         text: str = "none",
-        label: Annotated[Sequence[str], Query()] = (),
+        label: Sequence[str] = (),
         keep: int | None = None,
         wait_s: float = 0.5,
         action: FailureAction | None = None,

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from strongroom.cluster.api import router
+from strongroom.cluster.api import queries
 from strongroom.cluster.api.openapi import openapi_document
 from tests.harness.components.applications import build_mocked_applications
 from tests.unit.api.lab import ApiLab, ApiResponse, send_request
@@ -41,7 +41,7 @@ async def test_every_write_of_every_listener_refuses_an_unknown_parameter(lab: A
 
 
 @pytest.mark.threat("T-183")
-@pytest.mark.control("T-183", without="cluster/api/router.py::refuse_unknown_parameters")
+@pytest.mark.control("T-183", without="cluster/api/queries.py::refuse_unknown_parameters")
 async def test_write_with_a_misspelt_parameter_stores_nothing(
     lab: ApiLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -59,7 +59,7 @@ async def test_write_with_a_misspelt_parameter_stores_nothing(
     assert (await lab.request("DELETE", "/v1/secrets/db?version=1")).status == 400
     assert lab.store.view.revision == before
 
-    monkeypatch.setattr(router, "refuse_unknown_parameters", lambda *_: None)
+    monkeypatch.setattr(queries, "refuse_unknown_parameters", lambda *_: None)
     await lab.request("POST", "/v1/secrets?name=open&confined=node.name==n1", b"value")
     assert not (await lab.request("GET", "/v1/secrets/open")).body.get("confined_to")
 
