@@ -21,7 +21,7 @@ LISTED: Final = 1_000
 def measure_commands(testbed: Testbed) -> list[Row]:
     """Time a bare Python, `strongroom-agent get` and `secret ls` in alternating runs."""
     fill_with_secrets(testbed, LISTED)
-    shell, archive = enrol_auditor(testbed), build_agent_archive(testbed)
+    shell, archive = enrol_operator(testbed, "auditor"), build_agent_archive(testbed)
     socket = testbed.agent.run_dir / "workload" / SERVICE / "workload.sock"
     taken = time_in_turns(
         [
@@ -48,10 +48,10 @@ def fill_with_secrets(testbed: Testbed, count: int) -> None:
             generator.run_round(count - existing)
 
 
-def enrol_auditor(testbed: Testbed) -> CommandLine:
-    """Enrol an operator with the auditor role, and return a shell that is logged in as them."""
+def enrol_operator(testbed: Testbed, role: str) -> CommandLine:
+    """Enrol an operator with `role`, and return a shell that is logged in as them."""
     shell = CommandLine(testbed.cluster.base / "operator", scripts=testbed.cluster.scripts)
-    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "auditor"})
+    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": role})
     join = testbed.cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
     return shell

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from bench.commands import enrol_operator
 from bench.fleets import PAUSE_S, start_fleet_testbed, wait_for_files
 from bench.rows import MEDIAN, Row, percentile
 from bench.testbed import SECRET, VALUE_BYTES, Size, Testbed, read_processor_s
@@ -52,7 +53,7 @@ def _measure_fleet_sizes(
     size: Size, counts: Sequence[int], managers: int, engine: str, whose: str
 ) -> Iterator[Row]:
     with start_fleet_testbed(size, managers, engine) as (testbed, agents):
-        shell = _enrol_admin(testbed)
+        shell = enrol_operator(testbed, "admin")
         for count in counts:
             agents.start(count, TIMEOUT_S + count / 10)
             wait_for_files(agents, count)
@@ -69,14 +70,6 @@ def _describe_costs(costs: Sequence[Cost], managers: int) -> str:
         f"for each agent{busiest}; {typical.gross_ms:.2f} with the time at rest; "
         f"the command ends after {typical.took_s:.1f} s"
     )
-
-
-def _enrol_admin(testbed: Testbed) -> CommandLine:
-    shell = CommandLine(testbed.cluster.base / "operator")
-    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "groups", "role": "admin"})
-    join = testbed.cluster.managers[0].join
-    shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
-    return shell
 
 
 def _measure_costs(testbed: Testbed, shell: CommandLine, count: int) -> Iterator[Cost]:

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from bench.commands import enrol_operator
 from bench.load import start_generator
 from bench.rows import Row
 from bench.testbed import Testbed, build_create_request
@@ -25,7 +26,7 @@ LONGEST_LABELS: Final = "&".join(f"label={key:064}={'v' * 128}" for key in range
 
 def measure_whole_store(testbed: Testbed) -> Iterator[Row]:
     """Measure commands that read or write all of 1,000 secrets, or their history."""
-    shell, rounds = _enrol_admin(testbed), range(testbed.size.rounds)
+    shell, rounds = enrol_operator(testbed, "admin"), range(testbed.size.rounds)
     _create_secrets(testbed, shell, "stored")
     for name, words in (
         ("audit query on a terminal", ("audit", "query")),
@@ -42,14 +43,6 @@ def measure_whole_store(testbed: Testbed) -> Iterator[Row]:
     testbed.cluster.ok("POST", f"/v1/secrets?name=labelled&{LONGEST_LABELS}", b"value")
     size_kb = len(shell.ok("secret", "ls")) / 1_000
     yield Row.of(f"piped secret ls of {SECRETS}, one with the longest labels", "kB", [size_kb])
-
-
-def _enrol_admin(testbed: Testbed) -> CommandLine:
-    shell = CommandLine(testbed.cluster.base / "admin")
-    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "admin"})
-    join = testbed.cluster.managers[0].join
-    shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
-    return shell
 
 
 def _create_secrets(testbed: Testbed, shell: CommandLine, prefix: str) -> list[str]:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from bench.commands import enrol_auditor, fill_with_secrets, list_secrets
+from bench.commands import enrol_operator, fill_with_secrets, list_secrets
 from bench.deliveries import AdminConnection, time_delivery
 from bench.elections import time_failover
 from bench.load import Request, Target, start_generator
@@ -33,7 +33,7 @@ class StrongroomSide:
         self._testbed = testbed
         self._number = itertools.count()
         fill_with_secrets(testbed, 1_000)
-        self._shell = enrol_auditor(testbed)
+        self._shell = enrol_operator(testbed, "auditor")
 
     def sample(self, work: Work, amount: Amount) -> float | None:
         """Run the operation `work` on Strongroom, and return its rate or duration."""

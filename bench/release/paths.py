@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from bench import targets
-from bench.commands import LISTED, enrol_auditor, fill_with_secrets, list_secrets, time_in_turns
+from bench.commands import LISTED, enrol_operator, fill_with_secrets, list_secrets, time_in_turns
 from bench.deliveries import time_deliveries
 from bench.elections import time_failover
 from bench.installed import install_agent_commands
@@ -48,7 +48,7 @@ def measure_listing(extent: Extent) -> Iterator[Row]:
     with start_testbeds("sqlite") as sides:
         for testbed in sides:
             fill_with_secrets(testbed, LISTED)
-        samples = [partial(_time_listing, enrol_auditor(testbed)) for testbed in sides]
+        samples = [partial(_time_listing, enrol_operator(testbed, "auditor")) for testbed in sides]
         yield _compare_times(targets.LISTING, samples, extent)
 
 
