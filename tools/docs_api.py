@@ -61,9 +61,12 @@ curl --cacert DIR/ca.pem --cert DIR/cert.pem --key DIR/key.pem \\
   without a token's text. The id is in every response, in the manager's log and in the audit entry
   of a write, unless a limit refused the request before any work. A refusal is not stored, so an
   earlier attempt that got no response may still take effect after it.
-- Lists are ordered by name. `limit=1..1000` requests a page, which may be shorter; `next` in the
-  response is the `after` of the following page, or null. Filters apply first, and an object that
-  exists throughout is listed once. Without `limit`, a [long list](limits.md#lists) is refused.
+- Lists are ordered by name. For secrets, configs, services and nodes, `limit=1..1000` requests a
+  page, which may be shorter; `next` in the response is the `after` of the following page, or null.
+  Filters apply first, and an object that exists throughout is listed once. Without `limit`, a
+  [long list](limits.md#lists) is refused.
+- If a query parameter that is no list has different values, a read uses the last one, and a write
+  is refused.
 - Where an operation takes `wait=SECONDS`, at most 30, it delays the response until the change in
   question is complete.
 - Health checks may send HEAD to `/healthz` and `/readyz`, and to the metrics listener's `/metrics`.
