@@ -68,6 +68,8 @@ _ARCHIVES: Columns[api.Archive] = (
 )
 _VERIFYING: Final = "the manager to verify the audit log"
 _ALL: Final = "on a terminal, do not fold the routine entries of the managers"
+_LONGEST_AGO_S: Final = 1000 * 365 * 86_400
+"""Before any log began, but still within the range of a `datetime`."""
 _FILTERS: Final = ("caller", "action", "resource", "request_id", "since", "until", "refused")
 
 
@@ -213,10 +215,10 @@ def _parse_time(text: str) -> timedelta | datetime:
     """Parse a time flag: a `timedelta` for "this long ago", or a `datetime`."""
     if not looks_like_date(text):
         with suppress(errors.InvalidRequest):
-            return timedelta(seconds=duration_s(text))
+            return timedelta(seconds=min(duration_s(text), _LONGEST_AGO_S))
     try:
-        return moment(text)
-    except errors.InvalidRequest:
+        return moment(text).astimezone(UTC)
+    except errors.InvalidRequest, OverflowError:
         raise argparse.ArgumentTypeError(
             "takes a time such as 30s, 1h30m, 7d, 2026-01-31, 2026-01-31T12:00 (local time) or "
             "2026-01-31T12:00Z"
