@@ -6,6 +6,7 @@ import dataclasses
 import pytest
 
 from strongroom.cluster.control.policy import Principal, Role
+from strongroom.cluster.features.sign_on.admission import Admission
 from strongroom.cluster.features.sign_on.ldap import failures, memberships
 from strongroom.cluster.features.sign_on.ldap.connection import Connection
 from strongroom.cluster.manager.use_cases import UseCases
@@ -125,6 +126,34 @@ async def test_login_requires_a_name_that_matches_exactly_one_ldap_user_and_the_
 
     monkeypatch.setattr(Connection, "bind", unchecked)
     assert (await cluster.login("u1190", "wrong"))["name"] == "u1190"
+
+
+def run_before_certifying(monkeypatch, interruption):
+    certify = Admission.certify
+
+    async def interrupted(*arguments):
+        await interruption()
+        return await certify(*arguments)
+
+    monkeypatch.setattr(Admission, "certify", interrupted)
+
+
+async def test_login_succeeds_if_the_periodic_check_stores_a_warning_meanwhile(
+    cluster, monkeypatch
+):
+    cluster.server.add_person("bob")
+    await cluster.connect()
+    await cluster.add_team("typo", f"cn=wbe,{GROUPS}")
+    run_before_certifying(monkeypatch, cluster.run_check)
+    assert cluster.get_access(await cluster.login("bob")) == set()
+
+
+async def test_login_fails_if_the_ldap_settings_change_meanwhile(cluster, monkeypatch):
+    cluster.server.add_person("bob")
+    await cluster.connect()
+    run_before_certifying(monkeypatch, lambda: cluster.connect(base=PEOPLE))
+    with pytest.raises(Conflict, match="replaced just now"):
+        await cluster.login("bob")
 
 
 async def test_renamed_ldap_user_still_logs_in_as_the_same_operator(cluster):
