@@ -9,6 +9,7 @@ Source: RFC 2307.
 """
 
 from collections.abc import Iterable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from strongroom.cluster.features.sign_on.ldap.names import escape_for_server, normalise_dn
@@ -40,6 +41,9 @@ class Memberships:
         self._connection = connection
         self._settings = settings
         self._found: dict[_Search, list[Entry]] = {}
+        # Parsing a DN is slow, and many people share each group.
+        self._normalise_dn = cache(normalise_dn)
+        self._list_spellings = cache(_list_spellings)
 
     async def fetch(self, entry: Entry, known: Iterable[str] = ()) -> frozenset[str]:
         """Return the normalised DNs of all groups that contain `entry`, even indirectly.
@@ -65,7 +69,7 @@ class Memberships:
             level = []
             for search in searches:
                 for group in await self._search(search):
-                    if (dn := normalise_dn(group.dn)) and dn not in groups:  # else a cycle
+                    if (dn := self._normalise_dn(group.dn)) and dn not in groups:  # else a cycle
                         groups.add(dn)
                         # Samba finds nothing above some normal forms. Its own spelling gives
                         # people more groups than they had, so an admin has to choose that.
@@ -85,7 +89,7 @@ class Memberships:
 
     def _plan_by_dn(self, members: Iterable[str]) -> list[_Search]:
         if self._settings.full_schema:
-            members = {spelling for dn in members for spelling in _list_spellings(dn)}
+            members = {spelling for dn in members for spelling in self._list_spellings(dn)}
         attributes = PRESETS[self._settings.preset].member_attributes
         matches = tuple(Match(name, dn.encode()) for dn in sorted(members) for name in attributes)
         size = _MEMBERS_PER_SEARCH * len(attributes)
