@@ -9,6 +9,7 @@ proc_pid_status(5), cgroups(7).
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,8 +32,8 @@ class Container(NamedTuple):
     """A running container that was found in /proc.
 
     `pidfd` is a file descriptor for the container's main process. It is closed when the generator
-    `containers_with` yields the next container. `handled` is a bit mask of the signals that the
-    process handles.
+    `Scan.containers_with` yields the next container. `handled` is a bit mask of the signals that
+    the process handles.
     """
 
     pidfd: int
@@ -65,29 +66,42 @@ class _Process(NamedTuple):
         return Path(f"/proc/{self.pid}")
 
 
-def containers_with(device: int, path: Path) -> Iterator[Container]:
-    """Yield the running containers that mount all or part of a volume, oldest first.
+_WithMounts = tuple[_Process, tuple[linux.MountEntry, ...]]
 
-    `device` and `path` are the device number and the mount point of the volume's tmpfs.
-    """
-    found: set[str] = set()
-    for process in _list_first_processes():
-        container_id, directory = process.container_id, process.directory
-        if container_id and container_id in found:
-            continue  # a further pid namespace inside a container
-        with suppress(OSError, LookupError), linux.closing(open_pidfd(process.pid)) as pidfd:
-            if read_start_time(directory) != process.started:
-                continue  # its pid was reused
-            mounts = tuple(
-                mount
-                for mount in linux.mount_table(directory)
-                if not is_inherited(mount.mount_point, path)
-            )
-            if any(mount.device == device for mount in mounts):
+
+class Scan:
+    """The machine's containers and their mounts, which are read from /proc once, on first use."""
+
+    def containers_with(self, device: int, path: Path) -> Iterator[Container]:
+        """Yield the running containers that mount all or part of a volume, oldest first.
+
+        `device` and `path` are the device number and the mount point of the volume's tmpfs.
+        """
+        found: set[str] = set()
+        for process, table in self._by_device.get(device, ()):
+            container_id, directory = process.container_id, process.directory
+            if container_id and container_id in found:
+                continue  # a further pid namespace inside a container
+            mounts = tuple(mount for mount in table if not is_inherited(mount.mount_point, path))
+            if not any(mount.device == device for mount in mounts):
+                continue
+            with suppress(OSError, LookupError), linux.closing(open_pidfd(process.pid)) as pidfd:
+                if read_start_time(directory) != process.started:
+                    continue  # its pid was reused
                 status = read_status(directory)
                 handled = 0 if status["Name"] == _RUNTIME else read_handled(directory, status)
                 found.add(container_id)
                 yield Container(pidfd, container_id, handled, mounts, directory / "root")
+
+    @cached_property
+    def _by_device(self) -> dict[int, list[_WithMounts]]:
+        users: dict[int, list[_WithMounts]] = {}
+        for process in _list_first_processes():
+            with suppress(OSError, LookupError):
+                table = linux.mount_table(process.directory)
+                for device in {mount.device for mount in table}:
+                    users.setdefault(device, []).append((process, table))
+        return users
 
 
 def find_sharing() -> set[str]:

@@ -1,7 +1,7 @@
 """`on-change-restart` restarts only the containers that still run with the old files."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from itertools import groupby, pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -39,6 +39,7 @@ def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
     `pids` maps the name of each container that uses the volume to its process id.
     """
     return SimpleNamespace(
+        one_scan=nullcontext,
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
         ],

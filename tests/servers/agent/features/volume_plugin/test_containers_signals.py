@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -21,6 +22,7 @@ async def test_reload_signal_is_postponed_until_the_container_has_a_signal_handl
     volume = Volume(name="shop_red", service="red", signal="USR1")
     program = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)
     volumes = SimpleNamespace(
+        one_scan=nullcontext,
         containers=lambda _: [Container(pidfd, "a", handled, (), Path("/proc/7/root"))],
         in_use=lambda: [(volume, SimpleNamespace(service_id="id-red"))],
         path=lambda _: None,

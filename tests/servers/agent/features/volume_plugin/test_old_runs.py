@@ -1,5 +1,6 @@
 """A container behind a wrapper holds the version that it started with, until it stops."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +27,7 @@ class Node:
         service = SimpleNamespace(service_id="web", files=[file], certificate=False)
         volumes = SimpleNamespace(
             in_use=lambda: [(VOLUME, service)],
+            one_scan=nullcontext,
             containers=lambda _: [Container(-1, name, 0, (), self.path) for name in self.running],
             path=lambda _: self.path,
             held=lambda _: [],

@@ -48,7 +48,7 @@ class Machine:
         return hashlib.sha256(os.fsencode(self.volume / container)).hexdigest()
 
     def find(self) -> list[running.Container]:
-        return list(running.containers_with(self.volume.stat().st_dev, self.volume))
+        return list(running.Scan().containers_with(self.volume.stat().st_dev, self.volume))
 
     def find_pids(self) -> list[int]:
         return [int(container.root.parent.name) for container in self.find()]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.features.volume_plugin import copies
+from strongroom.agent.features.volume_plugin import copies, running
 from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.host.system import Clock
@@ -54,6 +54,20 @@ async def test_volume_has_current_files_of_service_with_requested_owner_and_mode
         await poll_until(lambda: len(manager.acks) == 2)
         assert (path / "a").read_bytes() == A_2
         assert not (path / "b").exists()
+
+
+async def test_rotation_does_not_read_the_machines_processes_once_for_each_volume(
+    config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    readings = []
+    monkeypatch.setattr(running, "_list_first_processes", lambda: readings.append(None) or [])
+    async with run_agent(config):
+        paths = [await mount_volume(config, f"red{number}", signal="HUP") for number in range(20)]
+        readings.clear()
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: len(manager.acks) == 2)
+        assert {(path / "a").read_bytes() for path in paths} == {A_2}
+        assert 0 < len(readings) < 10
 
 
 async def test_uid_and_gid_of_volume_files_are_offset_when_docker_uses_userns_remap(

@@ -1,5 +1,6 @@
 """Tests how the agent tells from a service's files that `compose adopt` wrapped its entrypoint."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -56,6 +57,7 @@ def test_unused_volume_causes_no_warning_that_a_container_needs_a_restart(
             (volume, SimpleNamespace(service_id=volume.service, files=files, certificate=False))
             for volume in (old, new)
         ],
+        one_scan=nullcontext,
         containers=lambda _: [Container(-1, "a", 0, (), tmp_path)] if is_used else [],
         path=lambda _: tmp_path,
         held=lambda _: [],
