@@ -145,9 +145,10 @@ def read_section_commands(place: str) -> list[str]:
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
-def read_start_commands() -> list[str]:
+def read_start_commands(*flags: str) -> list[str]:
     """Return the commands that start a cluster from the root of a checkout."""
-    return read_section_commands("compose#move-a-projects-passwords")[:2]
+    start, export = read_section_commands("compose#move-a-projects-passwords")[:2]
+    return [" ".join((start, *flags)), export]
 
 
 def run_manual_section(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:

@@ -54,7 +54,7 @@ def shop():
         (settings / "strongroom.override.yml").write_text("services: {m1: {labels: [own]}}\n")
         run_successfully(f"chown -R {READER} .", as_root=True, directory=settings)
         shop.type("docker compose up -d")
-        shop.type(*read_start_commands(), directory=shop.checkout)
+        shop.type(*read_start_commands("--own-project"), directory=shop.checkout)
         shop.install_hook()
         yield shop
     finally:

@@ -67,7 +67,7 @@ def adopted() -> Iterator[Shop]:
         shop.measure_recovery(lambda: shop.type("docker compose up -d"))
         for name, outage in OUTAGES.items():
             PLAIN_S[name] = shop.measure_recovery(partial(outage, DockerHost()))
-        shop.type(*read_start_commands(), directory=shop.checkout)
+        shop.type(*read_start_commands("--own-project"), directory=shop.checkout)
         assert PREVIOUS_VERSION in shop.type("strongroom --version")
         shop.type(*read_page_commands("adopt#plan-and-apply")[1:])
         shop.wait_for_logins()
