@@ -109,7 +109,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
         return
     modelled.queued = True
     if done.code in codes:
-        _expect_replaced(story, modelled)
+        _expect_replaced(story, modelled, done.code)
     elif is_behind_overlap and not is_urgent and modelled.value not in modelled.exposed:
         output = done.stdout + done.stderr
         expect("queued" in output and "--overlap 0s" in output, "queue-not-explained", output)
@@ -167,7 +167,7 @@ def _store_typed(
         expect(modelled.may_refuse(typed), "exit-1", done.stderr)
         return
     if not is_current and done.code in codes:
-        _expect_replaced(story, modelled)
+        _expect_replaced(story, modelled, done.code)
     number = json.loads(done.stdout)["version"]
     if is_current:
         expect(number == modelled.primary, "same-value-stored", f"it became version {number}")
@@ -215,7 +215,7 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
         expect(number in destroyed or may_be_revoked, "exit-1", done.stderr)
         return
     if value != modelled.value and done.code == 0:
-        _expect_replaced(story, modelled, value)
+        _expect_replaced(story, modelled, done.code, value)
     modelled.set_by_hand(number, value, 0.0, story.model.now, time.time())
 
 
@@ -347,20 +347,21 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
     return True
 
 
-def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
+def _expect_replaced(story: Story, secret: Secret, code: int, earlier: str | None = None) -> None:
     """Check that the nodes have a new value of `secret`, after a command reported success.
 
     No reachable node may still have the old value, except for services pinned to the old version.
 
     If all nodes that use the secret are unreachable, the command should not have reported success.
     The exception is a rollback to a value that one of those nodes still has. For a rollback, pass
-    the restored value as `earlier`.
+    the restored value as `earlier`. Only the exit `code` 0 is such a report: a rotation that leaves
+    a leaked version pinned exits with 6, whether or not it has reached a node.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
     held = {files[place] for place in model.followers(secret) if place in files}
     is_nowhere = held and earlier not in held and model.is_out_of_reach(secret)
-    expect(not is_nowhere, "success-on-no-node", detail)
+    expect(code != 0 or not is_nowhere, "success-on-no-node", detail)
     for place in model.followers(secret):
         is_replaced = place[0] in model.away or files.get(place) != secret.value
         expect(
