@@ -123,12 +123,39 @@ async def test_password_rotation_waits_for_nodes_to_rejoin_after_a_restore_or_qu
     assert b"first" in rotating.party.accepted
     await admit(lab, rotating.node_id)
     await lab.set_node_state(rotating.node_id, NodeState.READY)
-    assert restored.may_resume(lab.view) is is_restore
-    if is_restore:
-        await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
+    assert restored.may_resume(lab.view)
+    await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
     await rotating.carry_out(step_s=40)
     assert rotating.secret.primary.number > 2
     assert b"first" not in rotating.party.accepted
+
+
+async def test_after_a_quorum_recovery_a_revocation_waits_for_a_node_without_a_known_task(
+    lab: ControlLab,
+) -> None:
+    """The lost writes may have placed a task with the secret on that node."""
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    await rotate_with_overlap(rotating)
+    idle = await lab.join("idle")
+    await lab.set_node_state(idle, NodeState.READY)
+    await begin_incarnation(lab, is_restore=False)
+    await lab.set_node_state(rotating.node_id, NodeState.READY)
+    assert not restored.is_on_awaited_node(lab.view, rotating.secret.id)
+    lab.clock.advance(2 * EVERY_S)
+    await rotating.carry_out(step_s=40)
+    assert rotating.secret.primary.number == 2
+    assert b"first" in rotating.party.accepted
+    assert not restored.may_resume(lab.view)
+    await lab.set_node_state(idle, NodeState.READY)
+    assert restored.may_resume(lab.view)
+
+
+async def test_quorum_recovery_is_no_drill_but_the_restore_of_its_backup_may_be(lab: ControlLab):
+    await begin_incarnation(lab, is_restore=False)
+    assert not restored.may_be_drill(lab.view)
+    await begin_incarnation(lab)
+    assert restored.may_be_drill(lab.view)
 
 
 async def test_status_explains_that_an_overdue_rotation_is_paused_after_a_restore(lab: ControlLab):
