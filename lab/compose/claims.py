@@ -43,8 +43,7 @@ def show_encryption() -> None:
 def _search_stores() -> None:
     """Search the managers' files for twitter's credential, and for a control that is no secret."""
     tell("", "Searching the managers' disks for twitter's credential, also in hex and base64.")
-    # Strongroom gives an operator no value, but the third party knows what it has issued.
-    credentials = third_party_api.ask(CONSOLE, do="valid")["valid"]
+    credentials = _fetch_valid_credentials()
     wanted = {Path(str(number)): value.encode() for number, value in enumerate(credentials)}
     control = Path("control")
     for manager in LAB.managers:
@@ -56,7 +55,7 @@ def _search_stores() -> None:
         if control not in sources:
             raise BootstrapError(f"the search of {manager} proves nothing: it missed the control")
         tell(f"  {manager}: not in {size / 1e6:.0f} MB")
-    tell("As a control, the same search found each manager's address, which is not encrypted.")
+    tell("The search works: it found each manager's address, which etcd keeps outside the records.")
 
 
 def show_certificates() -> None:
@@ -94,8 +93,10 @@ def show_swap() -> None:
     number = old.removeprefix(f"{CREDENTIAL}-")
     new = f"{CREDENTIAL}-{int(number) + 1 if number.isdecimal() else 2}"
     _, refused_before = services.fetch_usage()
+    earlier = set(_fetch_valid_credentials())
 
-    tell("", "The third party issues a second credential, which becomes a new secret:")
+    tell("", "Before the swap:", *services.observe_files("twitter"))
+    tell("The third party issues a second credential, which becomes a new secret:")
     services.store_credential(new)
     tell("One update puts it in the place of the old one. Nobody touches the node:")
     replace = ("--secret-rm", old, "--secret-add", f"source={new},target={CREDENTIAL_FILE}")
@@ -115,10 +116,20 @@ def show_swap() -> None:
     accepted, refused = services.fetch_usage()
     if refused > refused_before:
         raise BootstrapError("the third party refused twitter; see `docker compose logs twitter`")
+    if earlier.intersection(_fetch_valid_credentials()):
+        raise BootstrapError("the third party still accepts the old credential; run this again")
     tell(
+        "After the swap:",
         *services.observe_files("twitter"),
         f"The third party accepted {accepted[-1]} calls with the new credential, and refused none.",
+        "It no longer accepts the old credential.",
     )
+
+
+def _fetch_valid_credentials() -> list[str]:
+    """Ask the third party, which knows what it issued. Strongroom gives an operator no value."""
+    valid: list[str] = third_party_api.ask(CONSOLE, do="valid")["valid"]
+    return valid
 
 
 def _is_used_by_others(secret: str) -> bool:

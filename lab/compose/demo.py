@@ -52,7 +52,8 @@ Whoever can read Docker's disk can therefore decrypt the store: keep no real sec
 """
 KEY_IS_NOT_SAVED = "The demo has no unlock key: after a stop, unlock the managers yourself.\n"
 LAST_STEPS = """\
-Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compose.md
+Stop: `docker compose down`. Delete, also the saved work of a class: add `--volumes`.
+More: docs/tutorial/compose.md
 """
 
 

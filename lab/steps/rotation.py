@@ -74,7 +74,9 @@ def _swap(lab: Lab) -> None:
     lab.narrator.observe("twitter's file holds the other secret", seen=in_place)
     lab.wait_until("twitter uses the new one", lambda: lab.usage()["accepted"][2] > 0, "twitter")
     lab.shell.run(*lab.third_party("revoke", socket, "2"))
-    lab.narrator.observe("the previous credential is revoked", seen=not lab.is_accepted(old))
+    is_revoked = lab.narrator.observe(
+        "the previous credential is revoked", seen=not lab.is_accepted(old)
+    )
     accepted = lab.usage()["accepted"][2]
     lab.wait_until(
         "twitter keeps calling", lambda: lab.usage()["accepted"][2] > accepted, "twitter"
@@ -82,10 +84,11 @@ def _swap(lab: Lab) -> None:
     # Twitter prints a line when the API's response changes, and when its file is missing.
     noticed = output_of(lab, TWITTER.name)[earlier_lines:]
     is_unnoticed = lab.narrator.observe("problems that twitter noticed", seen=noticed, expected=[])
-    if _show_undisturbed(lab, before) and is_unnoticed:
+    if _show_undisturbed(lab, before) and is_unnoticed and is_revoked:
         with lab.narrator.highlight():
             lab.narrator.say(
-                "Twitter uses it, without a restart or a failed call. Nobody touched a node."
+                f"""The API has accepted {lab.usage()["accepted"][2]} of twitter's calls with it,
+                and refuses the old one. Nothing failed or restarted; nobody touched a node."""
             )
 
 
