@@ -91,7 +91,7 @@ def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
     """
     yield site
     site.provider.set_accounts(**PEOPLE)
-    site.admin.ok(*site.connection)
+    site.admin.ok(*site.connection, "--restrictions-rm")
 
 
 def test_logging_in_again_picks_up_changed_oidc_groups(
@@ -221,7 +221,9 @@ def test_login_checks_the_required_group_in_a_nested_oidc_claim(
     assert done.code == 3, done
     assert "ask to be added to staff" in done.stdout, done
     assert "grace" not in frank.ok("operator", "ls")
-    assert "frank-example.org" in site.admin.run(*connect, "--admin-group", "root").stderr
+    connect = (*connect, "--admin-group", "root")
+    assert "lack --require-domain" in site.admin.run(*connect).stderr
+    assert "frank-example.org" in site.admin.run(*connect, "--restrictions-rm").stderr
     frank.refused(3, "team", "create", "franks")
 
 

@@ -124,7 +124,9 @@ def test_login_obeys_sign_on_settings_that_another_manager_has_just_stored(three
     assert three.ask_anonymously("login", None, "GET").status == 200
     three.write("PUT", "/v1/sign-on", {**settings, "required_groups": ["staff"]})
     assert log_in().status == 403
-    three.write("PUT", "/v1/sign-on", {**settings, "admin_group": "root"})
+    three.write(
+        "PUT", "/v1/sign-on", {**settings, "admin_group": "root", "remove_restrictions": True}
+    )
     assert log_in().body["role"] == "admin"
 
 

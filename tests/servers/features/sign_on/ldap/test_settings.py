@@ -280,3 +280,15 @@ async def test_user_lookup_stops_with_an_error_once_the_maximum_number_of_groups
     assert "nentries=4" in log
     assert f"(member={first})" in log
     assert f"(member={second})" not in log
+
+
+async def test_forgotten_person_filter_lets_nobody_in(cluster):
+    cluster.server.add_person("pat")
+    cluster.server.add_person("bob")
+    await cluster.connect(person_filter="(!(uid=bob))")
+    with pytest.raises(Conflict, match="--person-filter"):
+        await cluster.connect()
+    with pytest.raises(PermissionDenied):
+        await cluster.login("bob")
+    await cluster.connect(remove_restrictions=True)
+    assert (await cluster.login("bob"))["role"] == "member"
