@@ -127,7 +127,8 @@ class ProcessStage(Stage):
 
     def restart_agent(self, node: str, how: str) -> None:
         has_session = self.call("GET", f"/v1/nodes/{node}")["state"] == "ready"
-        sessions = self.count_sessions()
+        # A count misses a session that moves to a manager which has been asked already.
+        sessions = max(self.count_sessions() for _ in range(3))
         getattr(self.agents[node], how)()
         if has_session:
             wait_until(lambda: self.count_sessions() < sessions, f"the session of {node} ends")
