@@ -30,7 +30,7 @@ async def test_login_to_389_directory_server_works_with_the_flags_that_the_setup
         await cluster.connect(reader=plain, required_groups=[f"cn=env=prod,{GROUPS}"], **flags)
         login = await cluster.login("nora")
         assert cluster.get_access(login) >= {"primary", "outer"}
-        await cluster.connect(**flags)
+        await cluster.connect(**flags, remove_restrictions=True)
         await cluster.run_check()
         assert cluster.get_access(login) == teams
         ds389.change(f"cn=listed,{GROUPS}", "delete", "memberUid")
