@@ -151,6 +151,20 @@ async def test_after_a_quorum_recovery_a_revocation_waits_for_a_node_without_a_k
     assert restored.may_resume(lab.view)
 
 
+async def test_pause_after_a_quorum_recovery_does_not_hold_up_an_urgent_rotation(lab: ControlLab):
+    rotating = RotationLab(lab)
+    await rotating.initialise()
+    idle = await lab.join("idle")
+    await lab.set_node_state(idle, NodeState.READY)
+    await begin_incarnation(lab, is_restore=False)
+    await lab.set_node_state(rotating.node_id, NodeState.READY)
+    await rotating.start(overlap_s=0.0)
+    await rotating.carry_out(step_s=40)
+    assert restored.is_paused(lab.view)
+    assert rotating.secret.primary.number > 1
+    assert b"first" not in rotating.party.accepted
+
+
 async def test_quorum_recovery_is_no_drill_but_the_restore_of_its_backup_may_be(lab: ControlLab):
     await begin_incarnation(lab, is_restore=False)
     assert not restored.may_be_drill(lab.view)
