@@ -260,10 +260,10 @@ def _report(args: Namespace, connection: Connection, found: api.LostList) -> Non
 
 
 def _explain_pause(found: api.LostList) -> None:
-    until = "the nodes of the backup have reconnected"
+    until = "the earlier nodes have reconnected"
     if waiting := found["waiting"]:
         until = (
-            "a node of the backup is admitted, and the others are admitted or removed "
+            "one of the earlier nodes is admitted, and the others are admitted or removed "
             f"(still waiting: {', '.join(waiting)})"
         )
     warn(

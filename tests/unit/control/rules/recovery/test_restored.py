@@ -180,7 +180,7 @@ async def test_status_explains_that_an_overdue_rotation_is_paused_after_a_restor
     await rotating.carry_out(step_s=40)
     (finding,) = reports.findings(lab.view, ADMIN, lab.clock.now_s(), lambda _hook: None)
     assert "overdue" in finding["why"]
-    assert "paused after a restore" in finding["why"]
+    assert "paused after a restore or recovery" in finding["why"]
 
 
 async def test_store_migration_does_not_pause_scheduled_rotations(lab: ControlLab) -> None:
