@@ -197,8 +197,6 @@ def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         except KeyboardInterrupt:  # the steps are over, so their result is the exit code
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
-    if scenario is TOUR:
-        _list_claims(lab)
     predictions.show_score()
     if scenario.next_task:
         lab.narrator.say(
@@ -266,6 +264,8 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
         your programs, the services: here red, blue and twitter."""
     )
     lab.narrator.output(f"{_PICTURE} ")
+    if scenario is TOUR:
+        _list_claims(lab)
     scope = "The answers name the five ideas of the design."
     if scenario.topic:
         scope = f"This run shows one topic: {scenario.topic.subject}."

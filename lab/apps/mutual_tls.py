@@ -74,10 +74,9 @@ def is_service(peer: dict[str, Any], who: str) -> bool:
 
 
 def print_outcome(outcome: str, peer: dict[str, Any]) -> None:
-    """Print a line such as "answered red (certificate 0A1B2C3D)"."""
-    print_line(
-        f"{outcome} {service_name(identity(peer))} (certificate {peer['serialNumber'][-8:]})"
-    )
+    """Print a line such as "answered red (red's certificate 0A1B2C3D)"."""
+    name = service_name(identity(peer))
+    print_line(f"{outcome} {name} ({name}'s certificate {peer['serialNumber'][-8:]})")
 
 
 def print_line(line: str) -> None:

@@ -19,7 +19,7 @@ SERVER, CALLER = "red", "red-node2"
 """The containers of the service red, on node1 and on node2."""
 SEE_LOGS = f"see `docker compose logs {SERVER} {CALLER} blue`"
 _MAX_LINE_BYTES = 4096
-_CALL = re.compile(r"(?P<outcome>.+) \(certificate (?P<serial>\w+)\)")
+_CALL = re.compile(r"(?P<outcome>.+) \(\S+ certificate (?P<serial>\w+)\)")
 _NO_CALL = re.compile(r"(uses|loaded|listening|waiting) ")
 
 

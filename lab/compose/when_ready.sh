@@ -19,5 +19,6 @@ if ! is_ready; then
     echo "waiting for $file: create the secret and the service if they are missing; after a restart," \
         "unlock the managers (\`strongroom unlock\`); see docs/tutorial/compose.md" >&2
     until is_ready; do sleep 0.3; done
+    echo "$file has arrived" >&2
 fi
 exec "$@"

@@ -30,7 +30,7 @@ from strongroom.lab.steps.isolation import as_uid_of
 _FAR = on_node(RED, NODES[1])
 _SERVER, _CLIENT = f"{RED.name}-{RED.node}", f"{RED.name}-{_FAR.node}"
 _INVOLVED = ("m1", *NODES, _SERVER, _CLIENT, f"{BLUE.name}-{BLUE.node}")
-_ANSWERED = re.compile(r"answered (?:by )?red \(certificate (\w+)\)")
+_ANSWERED = re.compile(r"answered (?:by )?red \(red's certificate (\w+)\)")
 _RELOADED = "loaded a renewed certificate"
 _SHORT_LIFETIME, _LONG_LIFETIME = "20s", "24h"
 _NO_CALL_FAILED = "none of red's calls has failed"

@@ -109,7 +109,7 @@ def _processes(lab: Lab) -> dict[str, str]:
 
 
 _SWAP = Step(
-    "or swap it",
+    "swap it instead",
     "You can also store a credential as another secret, and swap it in under the same file name.",
     _swap,
     (*MANAGERS, *NODES, "twitter", "third-party"),

@@ -94,7 +94,8 @@ class Narrator:
     def continue_step(self, title: str, text: str) -> None:
         """Wait for Enter if interactive, and print the heading and text of a step's next part."""
         self.pause()
-        self._begin_screen(f"{self._step}: {title}", text)
+        number = self._step.split()[0]
+        self._begin_screen(f"{number:<2} Continued: {title}", text)
 
     def _begin_screen(self, title: str, text: str) -> None:
         self._withheld.clear()

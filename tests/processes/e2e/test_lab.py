@@ -55,7 +55,7 @@ EVIDENCE = (
     r"store_record .* value \.{3}[0-9a-f]{60} .*red-password \S+ => \$ grep .*=> \S+decoy.txt$",
     r"first (\w{8}) .*=> unlock key \1 .* root key \w{8} .* key 1 .* 3 secret .* does not open",
     r"service update red --certificate .*=> .* on 2 of 2 nodes in",
-    r"--service blue .* call .*=> refused by red \(certificate \w{8}\)$",
+    r"--service blue .* call .*=> refused by red \(red's certificate \w{8}\)$",
     r"secret rotate .*=> version 2 on .*answers 200 .*answers 401$",
     r"secret create .* update twitter --secret-rm .* --secret-add .*=> .* on 1 of 1 node in",
     r"=> leader (m\d) \$ kill -9 \d+ # \1 .* rotate .*=> version 2 on .*=> leader (?!\1)m\d$",
