@@ -208,7 +208,8 @@ class Owner:
         return nodes and all(node["state"] == "ready" for node in nodes)
 
     def _list_roles(self):
-        query = r"SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%' AND rolcanlogin"
+        """Return the versions' roles that have a password. A revoked one stays for its sessions."""
+        query = "SELECT rolname FROM pg_authid WHERE rolname LIKE 'web_%' AND rolpassword NOTNULL"
         return set(self._database.query(query).split())
 
     def _wait_for_only_role(self):
