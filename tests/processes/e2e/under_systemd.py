@@ -25,10 +25,12 @@ SERVICE = "web.service"
 ENDS_BY_SIGNAL = """
 import os, shutil, signal, sys, time
 shutil.copyfile("/run/secrets/db", "/run/web/derived")
-told = os.open(sys.argv[1], os.O_WRONLY | os.O_NONBLOCK | os.O_TRUNC)
+told = os.open(sys.argv[1], os.O_WRONLY | os.O_NONBLOCK)
 signal.set_wakeup_fd(told)  # one byte for each signal
 signal.signal(signal.SIGTERM, lambda *_: None)
-signal.pause()
+os.ftruncate(told, 0)  # tells the test that the handler is in place
+while not os.fstat(told).st_size:
+    time.sleep(0.01)
 time.sleep(0.5)
 signal.signal(signal.SIGTERM, signal.SIG_DFL)
 os.kill(os.getpid(), signal.SIGTERM)
@@ -154,7 +156,8 @@ def check_documented_service_unit(systemd: UserSystemd) -> None:
     systemd.ok("systemctl", "--user", "start", SERVICE)
     wait_until(lambda: not signal_log.read_text(), "the program runs")
     systemd.ok("systemctl", "--user", "stop", SERVICE)
-    assert signal_log.read_bytes() == bytes([signal.SIGTERM])
+    received = list(signal_log.read_bytes())
+    assert received == [signal.SIGTERM], f"the program received the signals {received}"
     assert systemd.read_property(SERVICE, "Result") == "success"
 
 
