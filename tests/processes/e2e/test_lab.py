@@ -260,6 +260,9 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Lab
     assert re.search(r"calls, [1-9]\d* were answered and 0 failed", join_lines(calls))
     assert len(re.findall(r"certificate (\w{8}) replaced (?!\1)\w{8}", calls)) == 2
     assert min(expiries) > datetime.now(UTC) + timedelta(hours=12), "a trainer may pause"
+    opening = seen.partition("\n── 1 ")[0]
+    assert re.findall(r"^Claim of steps? (\d+)", opening, re.MULTILINE) == ["1", "3", "8"]
+    assert re.findall(r"^── (\d+) +Continued: ", seen, re.MULTILINE) == ["6", "7", "8"]
     first_task = f"strongroom lab task leaked-password {place.flags}`"
     assert first_task in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.

@@ -154,7 +154,9 @@ async def test_container_startup_script_waits_until_the_volume_has_all_secret_fi
             enrol_agent(config, manager)
             async with run_agent(config, clock):
                 for process in waiting:
-                    assert (await wait_for_exit(process)).stdout == "a\nb\n"
+                    done = await wait_for_exit(process)
+                    assert done.stdout == "a\nb\n"
+                    assert "has arrived" in done.stderr
                 manager.grants_leases = False
                 clock.advance(120.0)
                 await poll_until(lambda: not (volume / "a").exists())
