@@ -111,7 +111,7 @@ def add_arguments(parser: Parser) -> None:
     action.add_argument(
         "--resume",
         action="store_true",
-        help="end the pause of schedules and hooks without waiting for the nodes of the backup; "
+        help="end the pause of schedules and hooks without waiting for the earlier nodes; "
         "never in a drill, as hooks would change the running cluster's passwords",
     )
     parser.add_argument(
