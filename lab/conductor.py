@@ -275,8 +275,10 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
         `strongroom lab --verbose` prints every command and check. The manual is
         {find_manual_page(scenario.tutorial)}"""
     )
-    _print_limits(lab, scenario)
     lab.narrator.pause()
+    if limits := list(_describe_limits(lab, scenario)):
+        lab.narrator.begin_screen("Limits on this machine", *limits)
+        lab.narrator.pause()
 
 
 def _introduce(lab: Lab, scenario: Scenario) -> None:
@@ -290,25 +292,21 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
         `strongroom status`. If you started the lab with sudo, also use sudo there for
         `--admin-socket` and `strongroom-agent exec`."""
     )
-    _print_limits(lab, scenario)
+    for limit in _describe_limits(lab, scenario):
+        lab.narrator.say(limit)
 
 
-def _print_limits(lab: Lab, scenario: Scenario) -> None:
-    layout = lab.layout
+def _describe_limits(lab: Lab, scenario: Scenario) -> Iterator[str]:
     if lab.capabilities.allows_swap:
-        lab.narrator.say(SWAP_WARNING)
+        yield SWAP_WARNING
     if lab.storage.engine == "sqlite":
-        lab.narrator.say(
-            f"""The manager stores its data in SQLite. Anything that needs three managers is marked
-            as NOT SHOWN. To see it, {lab.storage.why_sqlite}."""
-        )
+        yield f"""The manager stores its data in SQLite. Anything that needs three managers is
+            marked as NOT SHOWN. To see it, {lab.storage.why_sqlite}."""
     if lab.capabilities.means is not Means.KERNEL:
         remedy = advise([lab.capabilities.why_no_isolation], lab.storage, scenario.arguments)
-        lab.narrator.say(
-            f"""Without the right to mount, all services run as you and can read each other's files,
-            and the unlock key and the example values are in {layout.runtime}, which may be on a
-            disk. Use example values only. To see isolation too, {remedy}."""
-        )
+        yield f"""Without the right to mount, all services run as you and can read each other's
+            files, and the unlock key and the example values are in {lab.layout.runtime}, which may
+            be on a disk. Use example values only. To see isolation too, {remedy}."""
 
 
 def _describe_entry(layout: Layout) -> str:

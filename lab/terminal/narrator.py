@@ -89,19 +89,21 @@ class Narrator:
         if self._step:
             self.pause()
         self._step = title
-        self._begin_screen(title, text)
+        self.begin_screen(title, text)
 
     def continue_step(self, title: str, text: str) -> None:
         """Wait for Enter if interactive, and print the heading and text of a step's next part."""
         self.pause()
         number = self._step.split()[0]
-        self._begin_screen(f"{number:<2} Continued: {title}", text)
+        self.begin_screen(f"{number:<2} Continued: {title}", text)
 
-    def _begin_screen(self, title: str, text: str) -> None:
+    def begin_screen(self, title: str, *paragraphs: str) -> None:
+        """Print a heading, and the text below it."""
         self._withheld.clear()
         self._line()
         self._line(self._colour(f"── {title} ".ljust(self._width, "─"), "1"))
-        self.say(text)
+        for paragraph in paragraphs:
+            self.say(paragraph)
 
     @contextmanager
     def quiet_step(self, title: str) -> Iterator[None]:
@@ -256,8 +258,7 @@ class Narrator:
 
         If `repeats_not_shown` is false, the skipped (NOT SHOWN) checks are left out of the list.
         """
-        self._line()
-        self._line(self._colour("── What was observed ".ljust(self._width, "─"), "1"))
+        self.begin_screen("What was observed")
         for step in self.steps:
             counts = [
                 f"{sum(row.step == step and row.verdict is verdict for row in self.observations)}"

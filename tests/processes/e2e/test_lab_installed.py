@@ -72,7 +72,7 @@ def test_lab_tour_fits_the_screen_and_asks_no_questions_about_skipped_steps(acco
     assert lab.returncode == NOT_SHOWN, seen
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "Expected")] == [7, 7, 4]
     assert list_named_ideas(seen) == set(Idea)
-    introduction = " ".join(seen.partition("\n── ")[0].split())
+    introduction = " ".join(seen.partition("\n── 1 ")[0].split())
     assert "To see isolation too, run `sudo " in introduction
     assert "To see the rest" not in seen, "the remedy is not repeated after each step"
     assert "unshare" not in seen
