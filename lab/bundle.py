@@ -22,11 +22,11 @@ WHEELS = ".wheels"
 IMAGES = "build/images"
 GUIDE = "OFFLINE.md"
 RAFTOS_LOCK = "lab/raftos/requirements.lock"
-RAFTOS_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
-"""The pip options for installing the Raft library `raftos`.
+PIP_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
+"""The pip options for a lock file.
 
-Its dependencies are skipped, because they do not install on current Python versions. It is built
-with the tools that are already installed.
+Dependencies that the lock leaves out are skipped: those of `raftos` do not install on current
+Python versions. A package without a wheel is built with the tools that are already installed.
 """
 _LOCK = "tools/locks/requirements-dev.lock"
 _TOOLS = ("etcd-*", "faketime", "openssh", "pip")
@@ -117,23 +117,21 @@ def _unpack_commit(repository: Path, root: Path) -> None:
     archive = root / "commit.tar"
     _git(repository, "archive", "--format=tar", f"--output={archive}", "HEAD")
     with tarfile.open(archive) as packed:
-        # Debian 12's Python has no `filter=` yet, and git made the archive just now.
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)
-        packed.extractall(root)  # noqa: S202
+        packed.extractall(root, filter="data")
     archive.unlink()
 
 
 def _fetch_wheels(root: Path) -> None:
-    only_wheels = ("--require-hashes", "--no-deps", "--only-binary=:all:")
-    for lock, options in ((_LOCK, only_wheels), (RAFTOS_LOCK, RAFTOS_OPTIONS)):
-        _download(root, lock, options)
+    # A classroom may have no compiler. argparse-manpage has no wheel, but is pure Python.
+    _download(root, _LOCK, "--only-binary=:all:", "--no-binary=argparse-manpage")
+    _download(root, RAFTOS_LOCK)
 
 
-def _download(root: Path, lock: str, options: tuple[str, ...]) -> None:
+def _download(root: Path, lock: str, *formats: str) -> None:
     pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "download"]
-    words = [*options, "--requirement", str(root / lock), "--dest", str(root / WHEELS)]
+    words = [*formats, "--requirement", str(root / lock), "--dest", str(root / WHEELS)]
     done = subprocess.run(
-        [*pip, *words],
+        [*pip, *PIP_OPTIONS, *words],
         capture_output=True,
         text=True,
         timeout=_TIMEOUT_S,

@@ -13,7 +13,7 @@ import sys
 from hashlib import sha256
 from pathlib import Path
 
-from strongroom.lab.bundle import RAFTOS_OPTIONS, WHEELS
+from strongroom.lab.bundle import PIP_OPTIONS, WHEELS
 from strongroom.lab.machine.installation import describe_missing_pip
 
 _LOCK = Path(__file__).with_name("requirements.lock")
@@ -50,7 +50,7 @@ class Library:
         version = f"python{sys.version_info.major}.{sys.version_info.minor}"
         packages = self._venv / "lib" / version / "site-packages"
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
-        options = list(RAFTOS_OPTIONS)
+        options = list(PIP_OPTIONS)
         if self._checkout is None:
             options.remove("--no-build-isolation")
         return [

@@ -409,9 +409,12 @@ def test_lab_runs_from_its_offline_archive_without_a_network(place: LabSandbox) 
     where = f"--directory {place.layout.state} --runtime {place.layout.runtime}"
     lab = f'make lab ARGS="{where} --scenario hostile-app --auto"'
     without = "ip link set lo up && ! ip route get 192.0.2.1 2>&1 && cd"
-    done = run_to_completion(["unshare", "--net", "sh", "-c", f"{without} {copy} && {lab}"])
+    offline = ("unshare", "--net", "sh", "-c")
+    done = run_to_completion([*offline, f"{without} {copy} && {lab}"])
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
     assert "control: the manager responds to an operator" in done.stdout
+    for_tests = run_to_completion([*offline, f"{without} {copy} && make venv"])
+    assert for_tests.returncode == 0, for_tests.stderr
     assert place.find_leftovers() == []
 
 
