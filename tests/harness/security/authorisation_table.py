@@ -304,6 +304,13 @@ DOCKER_TABLE = (
 )
 """The routes of the Docker-compatible API, without a version prefix, and who may call each."""
 
+ROWS_IN_ORDER = (*DOCKER_TABLE, *TABLE)
+"""All rows, in the order in which to send them to one cluster.
+
+Past events must be read before the keys are rotated. Up to 30 s after a rotation, the manager
+destroys the old keys, which ends any stream that is just reading what they encrypted.
+"""
+
 
 def start_manager_join(cluster: RunningCluster) -> Credential:
     """Send only the first request of a manager's join, and return the issued credential."""

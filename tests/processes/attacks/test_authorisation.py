@@ -43,6 +43,7 @@ from tests.harness.security.attacker import (
 from tests.harness.security.authorisation_table import (
     DOCKER_TABLE,
     OPERATORS,
+    ROWS_IN_ORDER,
     SPEC,
     TABLE,
     Row,
@@ -196,9 +197,7 @@ def test_unsupported_docker_route_returns_501_to_admins_and_403_to_nodes(stage: 
 
 @pytest.mark.threat("T-12")
 @pytest.mark.threat("T-27")
-@pytest.mark.parametrize(
-    "row", [*TABLE, *DOCKER_TABLE], ids=lambda row: f"{row.method} {row.route}"
-)
+@pytest.mark.parametrize("row", ROWS_IN_ORDER, ids=lambda row: f"{row.method} {row.route}")
 def test_route_serves_allowed_callers_and_refuses_all_others(
     stage: ClusterWithCallers, row: Row
 ) -> None:

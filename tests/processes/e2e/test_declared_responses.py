@@ -38,7 +38,7 @@ from tests.harness.clusters.running import (
 )
 from tests.harness.documentation.api_schema import SEEN, validate_response
 from tests.harness.security.attacker import Insider, call_join_listener, enrol_operator, join_node
-from tests.harness.security.authorisation_table import DOCKER_TABLE, SPEC, TABLE, start_manager_join
+from tests.harness.security.authorisation_table import ROWS_IN_ORDER, SPEC, start_manager_join
 from tests.harness.servers.directory import make_password, running_slapd
 from tests.harness.servers.id_tokens import build_claims, sign_id_token, signing_provider
 
@@ -72,7 +72,7 @@ def replay_authorisation_rows(cluster: RunningCluster) -> None:
     cluster.ok("POST", "/v1/teams", {"name": "reds", "grants": {"team=red": "control"}})
     rollout = cluster.ok("POST", "/v1/secrets/held/versions", b"value-2")["rollout"]
     cluster.wait_rollout(rollout)
-    for row in (*TABLE, *DOCKER_TABLE):
+    for row in ROWS_IN_ORDER:
         # A new root key would keep managers from joining until its rotation has ended.
         if "admin" in row.allowed.split() and row.method != "HEAD" and "root/" not in row.route:
             path = row.path_for("admin").replace("{rollout}", rollout)
