@@ -26,7 +26,7 @@ from strongroom.lab.machine import ports
 from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
 from strongroom.lab.machine.installation import find_manual_page, is_started_by_make
 from strongroom.lab.machine.layout import Layout
-from strongroom.lab.machine.processes import Processes
+from strongroom.lab.machine.processes import INTERRUPTS, Processes
 from strongroom.lab.predictions import Predictions
 from strongroom.lab.runtime import cleanup, page, stage
 from strongroom.lab.runtime.stage import Lab, Step
@@ -129,7 +129,7 @@ def lab_up(
     """
     # Clean up as after Ctrl-C when the terminal closes or a supervisor stops the lab. SIGINT is
     # listed too, because a shell starts background jobs with it ignored.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in INTERRUPTS:
         signal.signal(number, _interrupt)
     with cleanup.only_lab(layout):
         _print_cleanup(narrator, cleanup.end_processes(layout))
@@ -151,7 +151,7 @@ def lab_up(
             yield Lab(layout, capabilities, narrator, shell, processes, *story)
         finally:
             # A second Ctrl-C must not leave processes and mounts behind.
-            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            for number in INTERRUPTS:
                 signal.signal(number, signal.SIG_IGN)
             with suppress(OSError):  # the terminal was closed
                 narrator.say("Stopping all processes and removing all mounts.")

@@ -9,8 +9,8 @@ import select
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,6 +18,8 @@ from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.lab.machine.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+"""The signals that end a lab."""
 _START_TIME = 19
 """Which field of /proc/PID/stat has the start time; field 0 follows the command's name."""
 
@@ -64,7 +66,7 @@ class Processes:
             end_orphans(self._layout.process_files, name)  # the user may have started it again
         self._file(name).with_suffix(".command").write_text(json.dumps(list(command)))
         log = self._layout.logs / f"{name}.log"
-        with log.open("ab") as output:
+        with _deferring_interrupts(), log.open("ab") as output:
             popen = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -74,9 +76,10 @@ class Processes:
                 cwd=self._layout.working_directory,
                 start_new_session=True,
             )
-        process = Process(name, popen, log, identity_of(popen.pid))
-        self._running[name] = process
-        self._file(name).write_text(json.dumps({"pid": popen.pid, "identity": process.identity}))
+            process = Process(name, popen, log, identity_of(popen.pid))
+            self._running[name] = process
+            record = {"pid": popen.pid, "identity": process.identity}
+            self._file(name).write_text(json.dumps(record))
         return process
 
     def load_command(self, name: str) -> list[str] | None:
@@ -140,6 +143,27 @@ class Processes:
 
     def _file(self, name: str) -> Path:
         return self._layout.process_files / f"{name}.json"
+
+
+@contextmanager
+def _deferring_interrupts() -> Iterator[None]:
+    """Handle the signals that end a lab only after the `with` block.
+
+    A process that has started but is not yet recorded would escape the clean-up. Blocking the
+    signals is no option, because the process would inherit the mask.
+    """
+    received: list[int] = []
+    handlers = {
+        number: signal.signal(number, lambda number, _frame: received.append(number))
+        for number in INTERRUPTS
+    }
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+        if received:
+            signal.raise_signal(received[0])
 
 
 def end_orphans(directory: Path, name: str = "*") -> list[str]:
