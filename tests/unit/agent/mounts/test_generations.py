@@ -99,6 +99,7 @@ def test_publishing_files_creates_a_numbered_directory_a_symlink_and_a_manifest(
 def test_old_versions_of_secret_files_are_deleted_after_a_minute(generations, tmp_path):
     publish(generations, build_file("db", b"old"), build_file("removed"))
     assert not generations.list_superseded()
+    assert generations.sweep(0.0) == 0  # later sweeps must not rely on this finding
     publish(generations, build_file("db", b"new"))
     assert list_names(tmp_path) == {"db", "..data", "..1", "..2"}
     assert (tmp_path / "..1/db").read_bytes() == b"old"

@@ -176,6 +176,14 @@ def test_unreadable_secret_version_counts_as_missing_until_the_manager_resends_i
     assert state.held() == (version_key(DB),)
 
 
+def test_unreadable_secret_version_is_requested_only_for_services_that_use_it():
+    other = build_named_service("other")
+    state = AssignmentState(None, [build_service(DB), other])
+    state.unreadable = frozenset({version_key(DB)})
+    assert state.lacks([build_service(DB)], lambda _: True)
+    assert not state.lacks([other], lambda _: True)
+
+
 def test_wiping_a_secret_file_removes_only_that_secret_from_the_node_inventory():
     state = AssignmentState(None, [build_service(DB, API), build_named_service("other")])
     state.note_mounted([build_service(API)])
