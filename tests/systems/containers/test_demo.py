@@ -105,7 +105,9 @@ def test_own_service_is_told_of_its_missing_volume_and_then_gets_its_file() -> N
     assert "still waiting" in waited.stderr.splitlines()[0]
     os.chown(LAB, READER, -1)  # users own their checkouts
     try:
+        manager = demo_claims.find_lab_container("m1")
         run_successfully(f"{copy}; {up}", directory=LAB)
+        assert demo_claims.find_lab_container("m1") == manager, "a new one may start locked"
         tutorial.wait_for_log("web", " /run/secrets/web-key\n")
         for command in ("service rm web", "secret rm web-key"):
             tutorial.run_in_lab_container("operator", f"strongroom {command}")
