@@ -37,8 +37,36 @@ def send_for_rollout[Response](
             # The name of a secret or service can have the form of an id.
             if all(rollout["name"] != name for rollout in _fetch_visible(connection)):
                 raise
-    rollout = choose_rollout(_fetch_visible(connection), name, newest=newest)
-    return connection.send(request_for(rollout["id"]))
+    visible = _fetch_visible(connection)
+    if not newest:
+        _refuse_service_in_rotation(connection, visible, name)
+    return connection.send(request_for(choose_rollout(visible, name, newest=newest)["id"]))
+
+
+def _refuse_service_in_rotation(
+    connection: Connection, visible: Sequence[api.Rollout], name: str
+) -> None:
+    """Raise Conflict if `name` is a service whose only unfinished rollouts are rotations.
+
+    A rotation also changes the secret's other services, so the user must name it.
+    """
+    unfinished = [rollout for rollout in visible if rollout.get("finished_at") is None]
+    if any(rollout["name"] == name or _is_prefix(name, rollout) for rollout in unfinished):
+        return
+    rotations = [
+        _describe(rollout)
+        for rollout in unfinished
+        if rollout["what"] == "rotate"
+        and any(
+            task["service"] == name
+            for task in connection.send(api.inspect_rollout(rollout["id"]))["targets"]
+        )
+    ]
+    if rotations:
+        raise Conflict(
+            f"service {name} has no unfinished rollout of its own; for a rotation of one of its "
+            f"secrets, give the secret's name or the id: {join_first(rotations, _NAMED)}"
+        )
 
 
 def choose_rollout(visible: Sequence[api.Rollout], name: str, *, newest: bool) -> api.Rollout:
@@ -53,11 +81,8 @@ def choose_rollout(visible: Sequence[api.Rollout], name: str, *, newest: bool) -
     latest = {rollout["what"]: rollout for rollout in reversed(own)}.values()
     fitting = unfinished if unfinished and not newest else latest
     ids = {rollout["id"] for rollout in fitting}
-    is_prefix = len(name) >= SHORTEST_PREFIX
     candidates = [
-        rollout
-        for rollout in visible
-        if rollout["id"] in ids or (is_prefix and rollout["id"].startswith(name))
+        rollout for rollout in visible if rollout["id"] in ids or _is_prefix(name, rollout)
     ]
     if not candidates:
         raise NotFound(
@@ -69,6 +94,10 @@ def choose_rollout(visible: Sequence[api.Rollout], name: str, *, newest: bool) -
         listed = join_first([_describe(rollout) for rollout in candidates], _NAMED)
         raise Conflict(f"{name} fits several rollouts, so give one of their ids: {listed}")
     return candidates[0]
+
+
+def _is_prefix(name: str, rollout: api.Rollout) -> bool:
+    return len(name) >= SHORTEST_PREFIX and rollout["id"].startswith(name)
 
 
 def _fetch_visible(connection: Connection) -> list[api.Rollout]:

@@ -31,6 +31,23 @@ def test_every_verb_takes_the_name_of_the_secret(cluster, admin):
     assert admin.inspect("rollout", "db")["id"] == rollout
 
 
+def test_service_in_a_rotation_is_refused_with_that_rotation(cluster, admin):
+    admin.run_ok("secret rotate db", b"good")
+    admin.run_ok("secret create key", b"one")
+    admin.run_ok("service create other --secret key")
+    unrelated, rotation = start_rotation(admin, "key"), start_rotation(admin)
+    for verb in ("pause", "resume", "rollback"):
+        admin.run_failing(1, f"rollout {verb} web")
+        assert f"{rotation} (secret db, running)" in admin.message
+        assert unrelated not in admin.message
+    admin.run_ok("rollout rollback db")
+    assert cluster.agents[0].read("web", "db") == b"good"
+
+    update = json.loads(admin.run_ok(f"service update other --uid 4711 {SLOWLY}"))
+    admin.run_ok("rollout pause other")
+    assert admin.inspect("rollout", update["rollout"])["state"] == "paused"
+
+
 def test_prefix_of_an_id_needs_four_characters(admin):
     rollout = start_rotation(admin)
     admin.run_failing(1, f"rollout pause {rollout[:3]}")
